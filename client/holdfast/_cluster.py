@@ -110,12 +110,12 @@ class Cluster(LazySession, SqlClient, VectorIndexes):
                 `create`, an empty fingerprint matches any.
             storage_class: "cache" (the default for a new space), whose blocks may be evicted, or
                 "durable", whose blocks stay until they are deleted.
-            write_quorum: How many owners must have a durable block on stable storage before its
-                put succeeds: K + 1 to K + M for "ec:K+M", 2 to N for "mirror:N". The default is
-                all of them. With fewer, puts succeed while an owner is down.
+            write_quorum: How many owners must have a durable block on stable storage before its put
+                succeeds: K + 1 to K + M for "ec:K+M", 2 to N for "mirror:N". The default is all of
+                them. With fewer, puts succeed while an owner is down.
             create: Whether to create the space if it does not exist.
-            force: Whether to create it even if the cluster has too few nodes or hosts for the
-                full redundancy. `Space.fault_tolerance` then reports what is left.
+            force: Whether to create it even if the cluster has too few nodes or hosts for the full
+                redundancy. `Space.fault_tolerance` then reports the reduced tolerance.
 
         Raises:
             NotFound: The space does not exist, and `create` is false.
@@ -205,12 +205,12 @@ class Cluster(LazySession, SqlClient, VectorIndexes):
         Args:
             name: `volume`, or `volume@snapshot` for a read-only view.
             create: Whether to create the volume if it does not exist.
-            exist_ok: With `create`: whether to open a volume that exists, which keeps its settings.
+            exist_ok: Whether `create` accepts an existing volume. Its settings are not changed.
             redundancy: "single", "mirror:N" or "ec:K+M" with M of at least 2. The default for a new
-                volume suits the number of hosts with flash.
+                volume depends on the number of hosts with flash.
             quota_bytes: The most that the sizes of a new volume's files may add up to; 0 for none.
             quota_files: The most files that a new volume may have; 0 for no limit.
-            changes_kept: The entries that a new volume's change log keeps; 100,000 by default.
+            changes_kept: The number of entries in a new volume's change log; 100,000 by default.
             audit: What the audit log records of a new volume's files: "off", "writes" or "all".
             force: Whether to create it even if the cluster has too few hosts for the redundancy.
 
@@ -239,11 +239,11 @@ class Cluster(LazySession, SqlClient, VectorIndexes):
         return Volume(namespace, record)
 
     def volumes(self) -> list[str]:
-        """Returns the sorted names of the volumes that this client's key covers."""
+        """Returns the sorted names of the volumes that this client's key can access."""
         return [record.name for record in self._namespace().volume_records()]
 
     def describe_volumes(self) -> list[VolumeInfo]:
-        """Returns the settings and usage of the volumes that this client's key covers."""
+        """Returns the settings and usage of the volumes that this client's key can access."""
         return [info_of(record) for record in self._namespace().volume_records()]
 
     def sharing(self, volume: str) -> Sharing:
@@ -269,7 +269,7 @@ class Cluster(LazySession, SqlClient, VectorIndexes):
         return Topic(self.streams, self.streams.describe(name))
 
     def topics(self) -> list[str]:
-        """Returns the sorted names of the topics that this client's key covers."""
+        """Returns the sorted names of the topics that this client's key can access."""
         return [info.name for info in self.streams.describe_all()]
 
     def delete_topic(self, name: str) -> None:
@@ -330,8 +330,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes):
         return session.metadata.call(TENANT_ACTIVITY, request, session.timeouts.metadata_s)
 
     def cache_report(self) -> cache_pb2.CacheReport:
-        """Returns the hit rates of the tenant's KV cache in about the last hour, and as `curve`
-        their estimate at other sizes. Raises PermissionDenied for an access key.
+        """Returns the hit rates of the tenant's KV cache in about the last hour. `curve` estimates
+        the hit rate at other cache sizes. Raises PermissionDenied for an access key.
 
             hit_rates = {it.size_bytes: it.hit_rate for it in cluster.cache_report().curve}
         """

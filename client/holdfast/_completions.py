@@ -47,7 +47,7 @@ class Completions:
         return operation
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Adds a call in flight on `loop`. With the first one, the loop watches the descriptor."""
+        """Counts a new call in flight on `loop`. The first one makes it watch the descriptor."""
         with self._lock:
             count = self._outstanding.get(loop, 0)
             self._outstanding[loop] = count + 1

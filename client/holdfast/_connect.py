@@ -44,33 +44,33 @@ def connect(
     token_file: str | Path | None = None,
     gpu: GpuChoice = "auto",
 ) -> Cluster:
-    """Returns a client of one cluster. Only its first call finds a wrong key or address.
+    """Returns a client of one cluster. A wrong key or address is detected only at its first call.
 
     If `address`, `tenant` or `key` is left out, it comes from HOLDFAST_ADDRESS, HOLDFAST_TENANT or
     HOLDFAST_KEY, or else from the context file that `holdfast up` writes.
 
     Args:
         address: The metadata nodes as `host:port`, in a sequence or with commas. One is enough.
-        tenant: The tenant's name. An access key needs none. With "*", the key identifies it.
+        tenant: The tenant's name. An access key needs none. With "*", it is looked up by the key.
         key: The tenant's API key, an access key's token, or "file:PATH" or "env:NAME".
         transport: "tcp", "shm", "rdma" or "auto". "auto" uses shared memory on this host, RDMA
             where both sides support it, and TCP otherwise.
         connections_per_node: Connections to each data node, from 1 to 16. The default is 2.
-        spin_us: Microseconds that a wait polls before it sleeps; 0 disables polling. By default
-            it polls for up to 200 us, as long as small calls complete within that time.
-        rdma_device: The RDMA ports to use, as `DEVICE[:PORT[:GID_INDEX]]`, separated by commas,
-            or a map by GPU such as "0=mlx5_0;1=mlx5_1". The default is all ports.
+        spin_us: Microseconds that a wait polls before it sleeps; 0 disables polling. By default it
+            polls for up to 200 us, as long as small calls complete within that time.
+        rdma_device: The RDMA ports to use, as `DEVICE[:PORT[:GID_INDEX]]`, separated by commas, or
+            a map by GPU such as "0=mlx5_0;1=mlx5_1". The default is all ports.
         tls: TLS files, required for metadata nodes on other hosts. If `address` is left out, the
             default comes from HOLDFAST_CA_CERT or the context file.
         timeouts: The default deadlines of calls.
         limits: Bounds on calls and bytes in flight.
         lanes: The name of `connections_per_node` in earlier releases.
-        protocol: The protocol that audit records name, for a program that serves another one.
-        gateway_token: Returns a gateway token, with which `on_behalf_of` counts as observed.
+        protocol: The protocol name in audit records. A gateway sets it to the protocol it serves.
+        gateway_token: Returns a gateway token. It makes the audit log trust `on_behalf_of`.
         role: Instead of a key: a role as `TENANT/NAME` or as an ARN. The default is HOLDFAST_ROLE.
         token_file: The OIDC token for `role`, read at each renewal; else HOLDFAST_TOKEN_FILE.
-        gpu: The GPU whose nearest RDMA ports are preferred. "auto" means those that the process
-            uses when it first calls the cluster. With None, routes select the ports.
+        gpu: The GPU whose nearest RDMA ports are preferred. "auto" means the GPUs that the process
+            is using when it first calls the cluster. With None, IP routes select the ports.
 
     Raises:
         InvalidArgument: An argument is out of range, or the key is malformed.
@@ -163,7 +163,6 @@ def _connection_count(count: int | None, lanes: int | None) -> int:
 
 
 def _texts(address: str | Sequence[str]) -> str | tuple[str, ...]:
-    """Checks that the address, or each of the addresses, is text."""
     if isinstance(address, str):
         check_text("address", address)
         return address

@@ -56,8 +56,8 @@ class Limits:
     rdma_window_bytes: int = 32 << 20
     """The most bytes that data nodes may be writing to this client by RDMA, up to 2**50.
 
-    It prevents incast: further gets wait, and a larger get runs alone. With erasure-coded spaces, a
-    buffer of the same size (at most 1 GiB) is reserved for chunks.
+    The limit prevents incast. Gets beyond it wait, and a get that is larger than it runs alone.
+    With erasure-coded spaces, a buffer of the same size (at most 1 GiB) is reserved for chunks.
     """
     spare_shards: int = 1
     """For erasure-coded cache blocks: how many shards beyond the K needed for reading must be

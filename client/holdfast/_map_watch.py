@@ -35,7 +35,7 @@ from holdfast_proto import meta_pb2 as pb
 
 _LOG = logging.getLogger("holdfast")
 WATCH_S_MAX = 20.0
-"""The longest duration of one watch call, and so the longest that a hung node delays a map."""
+"""The time limit of one watch call. It bounds how long a hung metadata node can delay a new map."""
 RECONNECT_S = 0.25
 """How long to try reconnecting to a member on which a watch failed to start."""
 RENEW_AT = 0.5
@@ -48,10 +48,10 @@ RETRY = Backoff(1.0, 2.0, jitter=0.9)
 _MAP_REFRESHES = Backoff(2.0, 16.0, jitter=0.5)
 """The pause before the watch is restarted when a data node has a newer map than this client."""
 _TICKET_REFRESHES = Backoff(1.0, 60.0, jitter=0.5)
-"""The pause between ticket renewals that a data node's refusals trigger. It grows, because a tenant
-at its quota gets refusals on every client, and no renewal cures those."""
+"""The pause between ticket renewals after refusals by a data node. The pause grows, because a
+tenant at its quota gets refusals on every client, and renewing does not stop them."""
 _SETTLE_S = 3.0
-"""For this long after an expired ticket is renewed, a refusal may still be due to its expiry."""
+"""How long after the renewal of an expired ticket a refusal may still be due to that expiry."""
 _running: set[MapWatch] = set()
 """The watches whose threads are still running. The interpreter joins them at exit."""
 
@@ -86,7 +86,7 @@ class _Renewal:
 
 
 class _Throttle:
-    """Grants repeated requests with growing pauses between them."""
+    """A rate limiter whose pause between two granted requests grows while requests continue."""
 
     def __init__(self, backoff: Backoff) -> None:
         self._backoff = backoff
@@ -293,7 +293,7 @@ class MapWatch:
         return session.renew_space(binding)
 
     def _live(self) -> WatchedSession:
-        """Returns the session. Callers must not keep it, or it could not be garbage-collected."""
+        """Returns the session. A caller must not store it, as that prevents garbage collection."""
         session = self._session()
         if session is None:
             raise Closed("the cluster object was garbage-collected")

@@ -51,7 +51,7 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _RDMA = ("auto", "rdma")
 """Transports with which payload may move by RDMA."""
 _DENIED_S = 60.0
-"""The lifetime reported for a denied ticket, so that the map watch later requests it again."""
+"""The lifetime reported for a denied ticket. The map watch uses it to schedule the next request."""
 _REFUSED = "refused"
 """The failure reason which suggests that this client's ticket or space is out of date."""
 _NODE_DOWN = "node_down"
@@ -170,8 +170,8 @@ class Session:
         return not self._closed and self._failure is None
 
     def check_usable(self) -> None:
-        """Raises ForkedError in a child process, Closed after `close`, and Unauthenticated once
-        the cluster no longer knows tenant or key."""
+        """Raises ForkedError in a child process, Closed after `close`, and Unauthenticated once the
+        tenant or its key is no longer valid."""
         if os.getpid() != self._process:
             raise ForkedError(
                 f"this cluster object was used by process {self._process}, so its child "

@@ -67,7 +67,7 @@ class SqlStats:
     """Whether `max_bytes` has ended a result early."""
     _lock: Lock = field(default_factory=Lock, repr=False, compare=False)
     previous_snapshot_id: int | None = None
-    """The table's snapshot id before the last statement, if that removed or replaced rows."""
+    """The table's previous snapshot id, if the last statement removed or replaced rows."""
     undo_statement: str | None = None
     """A statement that restores the table's rows to `previous_snapshot_id`."""
 

@@ -46,7 +46,7 @@ class AccessKey:
 
 
 class AccessKeys:
-    """`cluster.keys`: keys within the tenant that permit less than its own API key does.
+    """`cluster.keys`: manages access keys, which permit less than the tenant's API key.
 
         key = cluster.keys.create(volumes=["datasets"], prefixes=["public/"], actions=["read"])
         limited = holdfast.connect(address, key=key.token)
@@ -72,18 +72,18 @@ class AccessKeys:
     ) -> AccessKey:
         """Creates a key, and returns it with its secret, which cannot be retrieved later.
 
-        A key that names no volumes, prefixes, spaces or topics covers all of them. Otherwise it
-        covers only what it names.
+        A key that names no volumes, prefixes, spaces or topics can access all of them. Otherwise it
+        can access only what it names.
 
         Args:
-            volumes: Names of volumes, which include their snapshots. A name may end with "*".
+            volumes: Names of volumes. Their snapshots are included. A name may end with "*".
             prefixes: What paths must start with. Without `volumes`, they apply to all volumes.
             spaces: Names of KV spaces. A name may end with "*".
             topics: Names of topics. A name may end with "*".
             groups: The consumer groups that it may use; by default any. A name may end with "*".
-            actions: Of "read", "list", "write" and "delete", which are the default, and "manage",
-                "create", "delete-current" and "audit".
-            rules: Instead of the above: the key permits whatever one of these rules does.
+            actions: The permitted actions. The default is "read", "list", "write" and "delete". The
+                others are "manage", "create", "delete-current" and "audit".
+            rules: Replaces the arguments above. The key permits whatever any of the rules permits.
             expires_in: Seconds after which the key stops working; by default never.
             description: Up to 256 characters that say what the key is for.
         """
@@ -109,16 +109,16 @@ class AccessKeys:
     ) -> AccessKey:
         """Returns a short-lived key for one prefix of a volume, with its secret.
 
-        Any key but a derived one may call this. The result permits nothing that the caller's key
-        does not, expires no later, and is revoked with it. Otherwise it lives for 30 to 60 minutes.
-        Equal calls return the same key for half an hour.
+        Any key but a derived one may call this. The new key permits at most what the caller's key
+        permits. It works for 30 to 60 minutes, unless the caller's key expires or is revoked
+        earlier. Calls with the same arguments return the same key for half an hour.
 
         Args:
-            volume: The name of the volume, which includes its snapshots.
+            volume: The name of the volume. Its snapshots are included.
             prefix: What paths must start with.
-            actions: At most these; by default "read", "list", "write" and "delete".
-            inherit_reads: Also let it get and stat, but not list or change, the other files of
-                the volume that the caller may read.
+            actions: The actions to permit; by default "read", "list", "write" and "delete".
+            inherit_reads: Whether the key may also get and stat files outside the prefix, if the
+                caller may read them. It cannot list or change those files.
         """
         scope = _scope(volumes=[volume], prefixes=[prefix], actions=actions)
         request = ns.AccessKeyRequest(scope=scope, inherit_reads=bool(inherit_reads))

@@ -83,7 +83,7 @@ class Roles:
             rules: What its keys permit, as for `AccessKeys.create`.
             lifetime: Seconds for which a key works without a renewal, up to 12 hours.
             description: Up to 256 characters that say what the role is for.
-            replace: Whether to replace a role of this name. A change ends that role's keys.
+            replace: Whether to replace a role of this name. A change revokes the role's keys.
         """
         texts = {"name": name, "issuer": issuer, "audience": audience, "description": description}
         for what, text in texts.items():
@@ -140,7 +140,7 @@ class Roles:
 
 
 class TokenExchange:
-    """Exchanges OIDC tokens for access keys, for a program that passes keys on. Thread-safe.
+    """Exchanges OIDC tokens for access keys, to give the keys to other programs. Thread-safe.
 
         with contextlib.closing(holdfast.TokenExchange("meta-1:7300", tls=tls)) as exchange:
             key = exchange.assume_role("demo/trainer", token)
@@ -166,12 +166,12 @@ class TokenExchange:
     def assume_role(
         self, role: str, token: str, *, lifetime: float | None = None, session_name: str = ""
     ) -> AccessKey:
-        """Returns a new key with its secret. Raises Unauthenticated if the token is refused.
+        """Exchanges a token for a new key with its secret. Raises Unauthenticated on a refusal.
 
         Args:
             role: `TENANT/NAME`, or the role's ARN.
             token: The JSON Web Token.
-            lifetime: Seconds for which the key works, if fewer than the role's.
+            lifetime: Seconds for which the key works. The role's lifetime is the upper limit.
             session_name: A label for the audit record.
         """
         for what, text in {"role": role, "token": token, "session_name": session_name}.items():

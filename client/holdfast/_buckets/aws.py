@@ -1,4 +1,4 @@
-"""What obstore lacks for S3: the settings in ~/.aws, literal keys, and the sizes of parts."""
+"""The S3 support that obstore lacks: settings in ~/.aws, unaltered keys, and part sizes."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Aws:
         }
 
     def client(self) -> Any:
-        """Returns botocore's S3 client. It is slow, and so serves only for rare requests."""
+        """Returns botocore's S3 client. It is slow, so it is used only for rare requests."""
         with self._lock:
             if self._client is None:
                 config = Config(

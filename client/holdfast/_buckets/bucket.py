@@ -59,7 +59,7 @@ _Keys = list[str]
 
 
 class Download(NamedTuple):
-    """One version of an object. `chunks` raises ConditionFailed rather than mix two versions."""
+    """One version of an object. `chunks` raises ConditionFailed if it is replaced during a read."""
 
     object: BucketObject
     attributes: Mapping[str, str]
@@ -274,15 +274,15 @@ class Bucket:
         if_absent: bool = False,
         attributes: Mapping[str, str] | None = None,
     ) -> None:
-        """Stores an object atomically and durably. An error of `data` is raised as it is.
+        """Stores an object atomically and durably. Errors from reading `data` are not translated.
 
         Args:
             key: The object's key.
-            data: Its content. More than 8 MiB go as a multipart upload.
+            data: Its content. Content above 8 MiB is sent as a multipart upload.
             size: The expected size. Without it, S3 takes at most 78 GiB.
-            if_absent: Raise AlreadyExists if the key is taken. Up to 8 MiB this is atomic. For
-                a larger object it is checked before the upload.
-            attributes: As those of a `Download`. A `file://` URL keeps none.
+            if_absent: Raise AlreadyExists if the key is taken. Up to 8 MiB this is atomic. For a
+                larger object it is checked before the upload.
+            attributes: As in `Download.attributes`. They are not stored for a `file://` URL.
         """
         path, action = self._path(key), f"write {self.url}{key}"
         kept = None if self._is_local else dict(attributes or {})

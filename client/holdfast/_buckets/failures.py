@@ -58,7 +58,7 @@ def translated(error: Exception, action: str) -> errors.HoldfastError:
     code = re.search(r"<Code>(\w+)</Code>", text)
     text = _SERVER.sub(r"\1", re.split(r"<\?xml|<Error|\{", text)[0]).rstrip(": \n")
     text += f": {code[1]}" if code else ""
-    # Remove the object's name, which could match one of the patterns by accident.
+    # Remove the object's name, which could match a pattern in `_CAUSES` by accident.
     evidence = re.sub(r"(?s)(location|path) .*?(?=: Error performing|\Z)", "", text)
     for pattern, kind, cause in _CAUSES:
         if re.search(pattern, f"{type(error).__name__} {evidence}"):

@@ -67,8 +67,8 @@ def _azure_cli_settings() -> dict[str, Any]:
             settings[_CONNECTION_STRING[name]] = value
     folder = Path(os.environ.get("AZURE_CONFIG_DIR") or Path.home() / ".azure")
     if shutil.which("az") and (folder / "azureProfile.json").exists():
-        # obstore uses the CLI's login only if it finds no other credentials, but it prefers the
-        # login to a managed identity.
+        # obstore tries explicit credentials first, then the Azure CLI's login, and then a managed
+        # identity.
         settings["use_azure_cli"] = os.environ.get("AZURE_USE_AZURE_CLI", "true")
     return {name: value for name, value in settings.items() if value}
 

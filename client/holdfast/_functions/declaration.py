@@ -73,21 +73,22 @@ def function(
 
     Args:
         volume: The volume whose changes are the events. Give this, `schedule` or `topic`.
-        prefix: What their paths must start with.
-        suffix: What their paths must end with.
+        prefix: What the changed paths must start with.
+        suffix: What the changed paths must end with.
         kinds: As for a trigger; by default "put" and "write", which give a file new content.
         schedule: A cron expression in UTC, or an interval such as "30s".
         topic: The topic whose records are the events, from the oldest on.
         name: Identifies the function within the tenant; by default its name in Python.
         backfill: Whether the files that exist when it is first run are events too.
         timeout: Seconds after which a call is killed, and counts as failed.
-        retries: Further calls for an event before it becomes a dead letter.
-        backoff: Seconds before the first retry. They double with each one, up to 5 minutes.
-        max_hops: The longest chain of calls, each caused by the one before, that it may end.
-        concurrency: Calls that each worker makes at a time, in as many processes.
+        retries: How often a failed event is retried before it becomes a dead letter.
+        backoff: Seconds before the first retry. The delay doubles with each retry, up to 5 minutes.
+        max_hops: Stops loops of functions that trigger each other. The function is not called for
+            an event whose `Event.hops` has reached this number.
+        concurrency: How many calls each worker makes at a time, each in its own process.
         batch_size: With it, each call gets a list of up to this many events, at most 10,000.
         batch_wait: Seconds that an event waits for its batch to fill: 1 by default, up to 300.
-        batch_bytes: The most that the keys, values and headers of a batch take: 6 MiB by default,
+        batch_bytes: The maximum total size of a batch's keys, values and headers: 6 MiB by default,
             up to 64 MiB. A larger event is a batch of its own.
     """
     if misplaced or [bool(volume), bool(schedule), bool(topic)].count(True) != 1:

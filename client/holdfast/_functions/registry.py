@@ -84,7 +84,7 @@ class Functions:
         return found
 
     def replay(self, name: str, *, since_ms: int | None = None) -> int:
-        """Delivers events again, behind those that are waiting, and returns their number.
+        """Queues events again, after any waiting events, and returns how many it queued.
 
         Args:
             name: The function.

@@ -82,15 +82,15 @@ class Triggers:
             name: Up to 128 letters, digits, ".", "_" or "-".
             topic: The topic to publish to, which must exist.
             volume: The volume whose changes from now on are published.
-            prefix: What their paths must start with.
-            suffix: What their paths must end with.
-            kinds: Of "put", "write", "attributes", "mkdir", "delete", "rollback" and "overflow";
-                by default all.
+            prefix: What the changed paths must start with.
+            suffix: What the changed paths must end with.
+            kinds: The kinds of change to publish, out of "put", "write", "attributes", "mkdir",
+                "delete", "rollback" and "overflow"; by default all.
             schedule: Instead of a volume: a cron expression in UTC, or an interval such as "30s".
             description: Up to 1,024 characters that say what the trigger is for.
             backfill: Whether a new trigger first publishes a put for each file that exists.
-            replace: Whether to change a trigger of this name, which keeps its progress. This also
-                resumes one whose key was revoked.
+            replace: Whether to update an existing trigger of this name. The trigger keeps its
+                progress. An update also resumes a trigger whose key was revoked.
 
         Raises:
             NotFound: The topic or the volume does not exist.

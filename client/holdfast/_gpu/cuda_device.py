@@ -72,7 +72,7 @@ class Mark:
     """A CUDA event that marks a position in a stream."""
 
     def __init__(self, device: CudaDevice, stream: int) -> None:
-        """Marks the work that `stream` has been given so far. The GPU must be the current one."""
+        """Marks the work queued in `stream` so far. `device` must be this thread's current GPU."""
         self._device = device
         runtime, spare = device.cupy.cuda.runtime, device.spare_events
         try:
@@ -197,7 +197,7 @@ class CudaStream:
             )
 
     def checksums(self, layout: Layout, blocks: Numbers) -> list[int]:
-        """Returns the CRC-32C of up to BLOCKS_MAX blocks, including all that NICs have written."""
+        """Returns the CRC-32C of up to BLOCKS_MAX blocks, after making NIC writes visible."""
         self.device.flush_remote_writes()
         with self._completed():
             factors, checksum_of_zeros = self._factors(layout)
@@ -347,7 +347,7 @@ def locate(cupy: Any, address: int, index: int | None = None) -> tuple[int, int]
 
 @cache
 def _opened(cupy: Any, index: int, _process: int) -> CudaDevice:
-    """Opens a GPU once per process id, because a forked child cannot use its parent's streams."""
+    """Opens a GPU. `_process` is in the cache key, as a forked child needs its own streams."""
     return off_thread(lambda: CudaDevice(cupy, index))
 
 

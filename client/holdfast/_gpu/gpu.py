@@ -60,8 +60,8 @@ class Gpu:
         staging_bytes: The pinned host memory, half for gets and half for puts.
         direct: Whether to use GPUDirect RDMA where it works.
         stream_wait_s: How long a call waits for the earlier work of the caller's stream.
-        stop_at_miss: Whether a call gives up the blocks that it has not begun once one has failed,
-            as suits the prefixes of a KV cache. They have the reason "not_tried".
+        stop_at_miss: Whether a call skips its remaining blocks once a block has failed. This suits
+            a KV cache, where only a prefix is useful. Skipped blocks have the reason "not_tried".
 
     Raises:
         Unsupported: CuPy or the GPU is missing, or the staging memory cannot be pinned.
@@ -135,7 +135,8 @@ class Gpu:
             rdma_device: The ports to test, as for `connect`. The default is all of them.
 
         Raises:
-            Unsupported: It works on no port, so blocks are staged. The message has the cause.
+            Unsupported: GPUDirect works on no port, so blocks are staged. The message has the
+                cause.
         """
         reach = self._reach(all_ports_of(rdma_device))
         if not reach.mechanism:

@@ -25,7 +25,7 @@ _PAUSE_S = 1.0
 
 
 class DirectPath:
-    """Skips GPUDirect for a while after a failure, because the next blocks would fail too."""
+    """The GPUDirect state. A failure pauses it briefly, because later blocks would fail too."""
 
     def __init__(self) -> None:
         self._retry_at_s = 0.0
@@ -101,13 +101,12 @@ class Piece:
         return None
 
     def discard(self) -> None:
-        """Discards the results so far, so that no block has a status."""
         self.statuses[:] = _UNSETTLED
         self.reasons.clear()
         self.direct_blocks = 0
 
     def give_up(self, failure: Failure) -> None:
-        """Gives `failure` to the blocks without a status, or UNKNOWN if a put may have begun."""
+        """Fails the blocks that have no status yet. They get UNKNOWN if a put may have begun."""
         unsettled = self.statuses == _UNSETTLED
         if unsettled.any():
             may_be_stored = self._request.is_put and self.call is not None

@@ -13,11 +13,11 @@ CLOSE_S = 10.0
 """How long closing a region waits for the calls that still use it."""
 _ALIGN_BYTES = 256
 _PIECES_AT_ONCE = 4
-"""The number of pieces that fit in the memory: one is copied while others use the network."""
+"""The number of pieces that fit in staging memory. One is copied while others use the network."""
 
 
 def slot_bytes_of(block_bytes: int) -> int:
-    """Returns the distance between staged blocks, which keeps them aligned for the kernel."""
+    """Returns the size of a staging slot: `block_bytes`, rounded up to the kernel's alignment."""
     return -(-block_bytes // _ALIGN_BYTES) * _ALIGN_BYTES
 
 

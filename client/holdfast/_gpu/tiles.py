@@ -22,7 +22,7 @@ Tiles = npt.NDArray[Any]
 
 
 class Runs(NamedTuple):
-    """A `Plane` whose start is the absolute address of block 0, not an offset in a region."""
+    """One part of each block, as strided runs of bytes. `address` is its start in block 0."""
 
     address: int
     block_stride: int

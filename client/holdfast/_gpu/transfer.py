@@ -24,7 +24,7 @@ Places = npt.NDArray[np.int64]
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The status and the reason of blocks that were given up."""
+    """The status and the reason to report for blocks that were not transferred."""
 
     status: int
     reason: str
@@ -141,7 +141,6 @@ class Transfer:
         return self._began_s + self.request.deadline_s + self.stalled_s() - time.monotonic()
 
     def give_up_rest(self, failure: Failure) -> None:
-        """Fails the blocks that are not assigned to a piece yet."""
         if self.left:
             self.statuses[self.begun :] = failure.status
             self.reasons[failure.reason] += self.left

@@ -81,7 +81,8 @@ class TransferQueue:
             except NativeError as error:
                 raise translated(error) from error
             self._transfers[transfer] = []
-            # Only a staged get can use the staging memory before the caller's work has ended.
+            # Puts and GPUDirect gets must wait for the caller's earlier GPU work. A staged get can
+            # start at once, because at first it writes only to staging memory.
             if not transfer.is_ready() and (request.is_put or request.may_go_direct):
                 self._stall(transfer)
             else:
@@ -110,7 +111,6 @@ class TransferQueue:
         )
 
     def close(self) -> None:
-        """Cancels all transfers and releases the staging memory."""
         with self._changing():
             self._is_closed = True
             for transfer in list(self._transfers):

@@ -32,7 +32,7 @@ R = TypeVar("R")
 _UINT32_MAX = 2**32 - 1
 _RETAIN_MS_MAX = 3_600_000
 _TOUCHES, _PREFETCHES, _MATCHES = 1, 2, 3
-"""The lookup modes of the block protocol. Each has another side effect on the data node."""
+"""The lookup modes of the block protocol. They differ in their side effects on the data node."""
 
 
 class SpaceCalls:
@@ -194,7 +194,7 @@ def _milliseconds(what: str, seconds: float) -> int:
 
 
 def _holder_number(holder: str) -> int:
-    """Returns a holder's 32-bit id. It is never 0, which stands for a plain pin."""
+    """Hashes the `holder` of `retain` to a 32-bit id. It is never 0, which means a plain pin."""
     if not isinstance(holder, str):
         raise InvalidArgument(f"holder is a {type(holder).__name__}, it must be a str")
     digest = hashlib.blake2s(holder.encode(errors="surrogatepass"), digest_size=4).digest()

@@ -46,7 +46,7 @@ class ArrayCall(Call[R]):
         self._session = session
         self._segments = segments
         self._regions = regions
-        # Erasure coding runs on the CPU, so its blocks are always staged.
+        # Erasure coding runs on the CPU, so erasure-coded blocks always go through host memory.
         self._may_go_direct = not is_erasure_coded and all(it.may_go_direct for it in regions)
 
     def run(self) -> R:

@@ -248,7 +248,7 @@ class BlockStat:
     write_id: int
     """Identifies the put that stored the block. All replicas have the same id."""
     position_class: int
-    """The block's position in its prefix, on the node's logarithmic scale."""
+    """The block's position in its prompt, rounded to the logarithmic scale that nodes store."""
     touches: int
     """The number of reads since the block was stored. The counter saturates."""
     pinned: bool

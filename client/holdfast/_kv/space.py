@@ -89,7 +89,7 @@ class Space:
 
     @property
     def fault_tolerance(self) -> FaultTolerance | None:
-        """The fault tolerance of a space that this open call created; otherwise None."""
+        """The fault tolerance if `Cluster.space` has just created the space; otherwise None."""
         return self._binding.fault_tolerance
 
     survival = fault_tolerance
@@ -132,8 +132,8 @@ class Space:
 
         Args:
             buffer: C-contiguous memory that supports the buffer protocol, `__array_interface__`,
-                DLPack or `__cuda_array_interface__`, on the host or on a CUDA GPU. The region holds
-                it until it is closed.
+                DLPack or `__cuda_array_interface__`, on the host or on a CUDA GPU. The region keeps
+                a reference to it until the region is closed.
 
         Raises:
             Unsupported: The buffer is in GPU memory, and CuPy is missing or the GPU is not CUDA.
@@ -220,8 +220,8 @@ class Space:
             if result.all_hit: ...
 
         Nothing writes to the memory after the call returns or raises. The memory of a key that is
-        not a hit has undefined contents. GPU memory is written only after the work that its current
-        stream has been given so far, and the wait for that does not count against the deadline.
+        not a hit has undefined contents. GPU memory is written only after the work already queued
+        in its current CUDA stream has ended. That wait does not count against the deadline.
 
         Args:
             keys: The keys to read.
@@ -256,7 +256,8 @@ class Space:
         Args:
             keys: The keys to store.
             segments: One source for each key. The memory must not change during the call. A device
-                array stands for all its blocks. GPU memory is ordered on its stream, as in `get`.
+                array stands for all its blocks. GPU memory is read only after the work already
+                queued in its CUDA stream has ended.
             first_position: The position of the first block in its prefix; the others follow it.
                 Among blocks of similar age, the one with the highest position is evicted first.
             deadline: Seconds after which the remaining keys time out.
@@ -292,9 +293,10 @@ class Space:
 
         Args:
             keys: The keys to retain.
-            seconds: The duration, above 0 and up to 3,600. It replaces this holder's earlier one.
-            holder: Any text, such as a session id. A block stays while any holder retains it. It
-                tells 16 holders apart, and the retention of further ones ends only with time.
+            seconds: The duration, above 0 and up to 3,600. It replaces the holder's earlier
+                duration.
+            holder: Any text, such as a session id. A block stays while any holder retains it. A
+                block records up to 16 holders. Retentions by further holders can only expire.
             deadline: Seconds after which the remaining keys time out.
         """
         return self._calls.retain(keys, seconds, holder, deadline).run()
@@ -303,7 +305,7 @@ class Space:
         """Ends a holder's retention of blocks, which stay cached until they are evicted.
 
         Args:
-            keys: The keys to release. Those that are in memory are hits.
+            keys: The keys to release. Keys that are in a node's memory get `Status.HIT`.
             holder: The text that was given to `retain`.
             deadline: Seconds after which the remaining keys time out.
         """

@@ -49,8 +49,8 @@ def cuda_index(source: Any) -> int | None:
 def device_tensor(source: Any, stream: int) -> Tensor:
     """Returns the memory of a device array. Raises InvalidArgument or Unsupported.
 
-    The array's library may make `stream` wait. A real stream is required, because JAX mistakes
-    DLPack's -1 (no stream) for a stream handle.
+    The array's library might make `stream` wait for pending work on the array. `stream` must be a
+    real stream, because JAX mistakes DLPack's -1 (no stream) for a stream handle.
     """
     if not is_device_array(source):
         raise InvalidArgument(
@@ -71,8 +71,9 @@ def device_tensor(source: Any, stream: int) -> Tensor:
 def order_behind(source: Any, stream: int) -> int | None:
     """Asks the library that owns `source` to make `stream` wait for pending work on the array.
 
-    Only DLPack supports that. Without it, this returns the array's own stream (if any), and the
-    caller must wait for that stream. The array's GPU must be the current one.
+    Only a DLPack export does that. For an array that is read without DLPack, this returns the
+    array's own stream (if any), and the caller must wait for that stream. The array's GPU must be
+    the current one.
     """
     if _is_of_torch(source):
         return stream_handle(sys.modules["torch"].cuda.current_stream(source.device))

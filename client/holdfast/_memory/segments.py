@@ -47,7 +47,7 @@ class Segments:
     def __init__(self, native: NativeSegments) -> None:
         self._native = native
         self.blocks: Final = native.blocks
-        """Number of blocks."""
+        """The number of blocks."""
         self.block_bytes: Final = native.block_bytes
         """The size of one block in bytes, summed over all planes."""
 
@@ -91,8 +91,8 @@ class Segments:
         return cls(native)
 
     def on_stream(self, stream: Any) -> Segments:
-        """Returns the same blocks of device arrays, for calls that are ordered behind `stream`
-        instead of the arrays' current stream.
+        """Returns a copy of these segments whose gets and puts wait for the work queued in
+        `stream`, not in the arrays' current stream. The segments must be in device arrays.
 
         Args:
             stream: A stream of CuPy or PyTorch, an object with `__cuda_stream__`, or a
@@ -101,7 +101,7 @@ class Segments:
         raise InvalidArgument("only the segments of registered device arrays can have a stream")
 
     def gpu_report(self) -> GpuReport | None:
-        """Returns how the last call that ended moved these blocks, if they are in device arrays."""
+        """Returns how the last finished call moved these blocks, if they are in device arrays."""
         return None
 
     def set_device_checksums(self, checksums: Sequence[int]) -> None:

@@ -39,7 +39,7 @@ from holdfast_proto import meta_pb2 as pb
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
 _UINT32_MAX, _UINT64_MAX = 2**32 - 1, 2**64 - 1
 _OTHERS_S = 2.0
-"""How long the other members are asked who leads, if the first member does not know."""
+"""The time limit for asking other members for the leader, if the first member does not know it."""
 
 
 def _leader_in(status: pb.StatusReply) -> str:
@@ -146,8 +146,8 @@ class AdminClient:
         return self._call(methods.CACHE_REPORT, cache_pb2.CacheReportRequest(tenant=tenant))
 
     def _from_leader_or_not(self) -> tuple[pb.StatusReply, bool]:
-        """Returns one member's status, and False if another member is known to be the leader. Later
-        calls then go to that leader."""
+        """Returns one member's status, and a flag that is False if another member is known to be
+        the leader. Later calls then go to that leader."""
         found = self._call(methods.STATUS, pb.StatusRequest())
         members = self._metadata.members
         asked = members.current()
@@ -186,8 +186,8 @@ class AdminClient:
 
         Args:
             name: The tenant's name.
-            with_data: Delete those as well. If the reply's `state` is TENANT_STATE_DELETING, the
-                cluster deletes the rest in the background.
+            with_data: Also delete its spaces, volumes and topics. If the reply's `state` is
+                TENANT_STATE_DELETING, the cluster deletes the rest in the background.
         """
         request = self._tenant(name)
         request.with_data = bool(with_data)
@@ -204,7 +204,7 @@ class AdminClient:
     def set_tenant_limits(
         self, name: str, *, storage_bytes: int | None = None, metadata_bytes: int | None = None
     ) -> pb.TenantReply:
-        """Limits what a tenant really uses in the whole cluster. None leaves a limit unchanged.
+        """Limits a tenant's physical usage in the whole cluster. None leaves a limit unchanged.
 
             admin.set_tenant_limits("team-a", storage_bytes=20 << 40)
 
@@ -214,7 +214,7 @@ class AdminClient:
             name: The tenant's name.
             storage_bytes: Flash for its files, versions, snapshots and topics, with their
                 redundancy; 0 means no limit.
-            metadata_bytes: Its rows in the metadata store; 0 means the default share.
+            metadata_bytes: The size of its rows in the metadata store; 0 means the default share.
         """
         for what, value in (("storage_bytes", storage_bytes), ("metadata_bytes", metadata_bytes)):
             if value is not None:
@@ -230,7 +230,7 @@ class AdminClient:
         )
 
     def list_tenants(self) -> list[pb.TenantInfo]:
-        """Returns every tenant. Only the leader knows `usage`; without one it is unset."""
+        """Returns every tenant. `usage` is unset while the cluster has no leader."""
         self._from_leader_or_not()
         return list(self._call(methods.LIST_TENANTS, pb.ListTenantsRequest()).tenants)
 
@@ -265,7 +265,7 @@ class AdminClient:
     def set_volume_quota(
         self, name: str, *, quota_bytes: int | None = None, quota_files: int | None = None
     ) -> pb.TenantReply:
-        """Sets the cluster-wide quota for all volumes of a tenant; 0 means none, None unchanged."""
+        """Sets the total quota for all volumes of a tenant. 0 removes a limit; None keeps it."""
         request = pb.VolumeQuotaRequest(name=self._tenant(name).name)
         for what, value in (("quota_bytes", quota_bytes), ("quota_files", quota_files)):
             if value is not None:
@@ -302,7 +302,7 @@ class AdminClient:
         return self._call(methods.SET_TENANT_QOS, request)
 
     def list_nodes(self) -> pb.ListNodesReply:
-        """Returns every data node. Only the leader knows `load`; without one it is unset."""
+        """Returns every data node. `load` is unset while the cluster has no leader."""
         self._from_leader_or_not()
         return self._call(methods.LIST_NODES, pb.ListNodesRequest())
 
@@ -315,7 +315,7 @@ class AdminClient:
         return self._call(methods.UNDRAIN_NODE, self._node(node)).node
 
     def remove_node(self, node: int, force: bool = False) -> pb.NodeInfo:
-        """Removes a node from the map. With `force`, it may still hold blocks."""
+        """Removes a node from the map. `force` removes it even if it still holds blocks."""
         request = self._node(node)
         request.force = force
         return self._call(methods.REMOVE_NODE, request).node
@@ -407,7 +407,8 @@ class AdminClient:
 
         Args:
             timeout_s: Seconds to wait for the result.
-            accepts_last: Return the result of the last scan, if there is one, and begin none.
+            accepts_last: Return the result of the last scan, if there is one, instead of starting a
+                scan.
         """
         return scan(self._call, timeout_s, accepts_last=accepts_last)
 

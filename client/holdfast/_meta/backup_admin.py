@@ -54,7 +54,7 @@ class BackupAdmin:
         return self._call(methods.RELEASE_BACKUP, pb.ReleaseBackupRequest(id=backup_id))
 
     def finish_recovery(self) -> pb.RecoveryRecord:
-        """Ends recovery mode. If the cluster still waits for data nodes, ends only that wait."""
+        """Ends recovery mode. If recovery is still waiting for data nodes, ends only that wait."""
         return self._call(methods.FINISH_RECOVERY, pb.FinishRecoveryRequest())
 
     def revoke_restored_keys(self) -> pb.RecoveryRecord:

@@ -81,7 +81,7 @@ class GatewayClient:
         return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
 
     def claim_table(self) -> streams_pb2.TopicRecord | None:
-        """Returns a topic whose table this gateway is to bring up to date, or None."""
+        """Claims a topic whose records this gateway must copy to the topic's table, if any."""
         topic = self._metadata.call(methods.CLAIM_TABLE, streams_pb2.TableClaim(), self._deadline_s)
         return topic if topic.id else None
 

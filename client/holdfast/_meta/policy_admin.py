@@ -39,7 +39,8 @@ class PolicyAdmin:
 
         Args:
             tenant: The tenant.
-            volume: One of its volumes. By default, the policy covers all whose home is here.
+            volume: One of its volumes. By default, the policy applies to all its volumes whose home
+                is this site.
             store: The sites that may be the home or keep a replica. By default they are those of
                 `cache`, or else of `read`, or else all.
             cache: Further sites that may cache the data.
@@ -68,7 +69,7 @@ class PolicyAdmin:
     def explain(
         self, tenant: str, volume: str | None = None, site: str = ""
     ) -> Sequence[pb.PolicyVerdict]:
-        """Returns whether and why each site, or one, may store, cache and read the data."""
+        """Explains whether each site, or only `site`, may store, cache and read the data."""
         check_lookup_name("name of a site", site)
         request = _request(tenant, volume)
         request.site = site

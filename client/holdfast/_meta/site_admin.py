@@ -13,7 +13,7 @@ Labels = Mapping[str, str] | None
 
 
 class SiteAdmin:
-    """`AdminClient.sites` returns it. Calls return a `holdfast_proto.sites_pb2.SiteList`.
+    """`AdminClient.sites`: pairs sites. Most calls return a `holdfast_proto.sites_pb2.SiteList`.
 
     eu.sites.init("eu", "eu.example.com:7380", {"region": "eu"})
     us.sites.init("us", "us.example.com:7380", {"region": "us"})
@@ -34,7 +34,7 @@ class SiteAdmin:
 
         Args:
             expires_in: Its lifetime in seconds, up to 7 days.
-            labels: The labels that the other site has here. Its own do not count.
+            labels: The labels that this site gives the other site, whose own labels are ignored.
         """
         request = _request("", "", labels)
         request.lifetime_ms = checked_ms("expires_in", expires_in, 7 * 86_400_000)

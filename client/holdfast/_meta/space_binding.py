@@ -20,7 +20,7 @@ class FaultTolerance:
     owners: int
     """The number of nodes that should hold a replica or shard of each block."""
     placed: int
-    """The number of nodes that do. It is lower if the space was created with `force`."""
+    """The number of nodes that actually hold one. It can be below `owners` after `force`."""
     failures: int
     """The number of failures that the redundancy is meant to tolerate."""
     hosts: int
@@ -56,7 +56,7 @@ class SpaceBinding:
 
     info: SpaceInfo
     fault_tolerance: FaultTolerance | None = None
-    """The space's fault tolerance, if this open call created the space."""
+    """The space's fault tolerance if the request that opened the space also created it."""
     failure: HoldfastError | None = None
     """Set by the background thread once the space is gone; every later call raises it."""
 
@@ -66,7 +66,6 @@ class SpaceBinding:
 
     @property
     def number(self) -> int:
-        """The space's number, which is never reused."""
         return self.info.number
 
     @property

@@ -39,7 +39,7 @@ _BACKOFF = Backoff(0.1, 2.0, jitter=0.5)
 _RENEWALS_MAX = 8
 _AWS_ACCOUNT = re.compile(r"(arn:[a-z-]+:iam::)?[0-9]+[:/]")
 _CURABLE = (Reason.ISSUER_DOWN, Reason.TOKEN_EXPIRED, Reason.TOKEN_INVALID, Reason.NOT_TRUSTED)
-"""The refusals that a new token file or a changed role can fix, unlike a revocation."""
+"""The refusals that a new token file or a changed role can fix. A revocation is permanent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class WebIdentity:
 
 class RoleClient(MetadataClient):
     """A metadata client that obtains and renews a role's access key. Renewals need no lock, because
-    they keep the key's id, and concurrent ones return the same key."""
+    they keep the key's id, and concurrent renewals return the same key."""
 
     def __init__(
         self,
@@ -141,7 +141,7 @@ class RoleClient(MetadataClient):
                 return super().call(method, request, deadline_s, cancelled)
             except Unauthenticated as error:
                 if error.reason is Reason.NOT_APPLIED and hasattr(request, "sequence"):
-                    # The cluster would answer the same sequence number with the same refusal.
+                    # Use a new sequence number, as the cluster replays its refusal for the old one.
                     request.sequence += 1
             self._wait_for_key(end_s, _CURABLE)
         raise Unavailable(f"the keys of role {self._identity.role} keep ending before their use")

@@ -18,7 +18,7 @@ COMPLETIONS_MAX = 32_767
 """The size of a device's completion queue, which up to 682 queue pairs share."""
 _BATCH = 64
 _opening = Lock()
-"""Held during `open_channel`, which finds its new descriptor by comparing the open descriptors."""
+"""Held during `open_channel`, which compares the open descriptors before and after its call."""
 PEER_MEMORY_MODULE = Path("/sys/module/nvidia_peermem")
 _NO_SUPPORT = "the kernel (Linux 5.12 or later) or the NIC's driver does not support it"
 _BAR_FULL = "check that the GPU's BAR1 is as large as the memory (`nvidia-smi -q`)"

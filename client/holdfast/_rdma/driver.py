@@ -108,7 +108,7 @@ class RdmaDriver:
         self._unproven: set[int] = set()
         """Queue pairs that have received nothing yet."""
         self._kept_from: frozenset[tuple[str, int]] = frozenset()
-        """Each (device name, GPU number) for which the device must not register GPU memory."""
+        """The (device name, GPU number) pairs where the device must not access the GPU."""
         self._searches = Searches()
         self._poller = select.epoll()
         self._poller.register(self._link.event_fd(), select.EPOLLIN)
@@ -387,7 +387,7 @@ class RdmaDriver:
                 queue_pair.posted -= is_receive
             elif entry.status == STATUS_FLUSHED:
                 queue_pair.posted -= is_receive
-                # If a data node's request broke the queue pair, no other error reports that.
+                # If a data node's request broke the queue pair, flushed entries are the only sign.
                 batch.failures.setdefault(pair, "the queue pair has failed")
             elif entry.status != 0:
                 queue_pair.posted -= is_receive

@@ -26,13 +26,11 @@ class Loopback(QueuePair):
     """
 
     def read(self, address: int, key: int, nbytes: int) -> bytes:
-        """Reads the bytes at `address` with an RDMA read, using the rkey `key`."""
         self._memory[:nbytes] = bytes(nbytes)
         self._transfer(v.WR_READ, address, key, nbytes)
         return self._memory[:nbytes]
 
     def write(self, address: int, key: int, data: bytes) -> None:
-        """Writes `data` to `address` with an RDMA write, using the rkey `key`."""
         self._memory[: len(data)] = data
         self._transfer(v.WR_WRITE, address, key, len(data))
 

@@ -71,7 +71,7 @@ def ranked_ports(rdma_device: str, gpu: str, topology: Topology) -> list[list[Po
 
 
 class PortChooser:
-    """Selects RDMA ports for routes. It ranks the ports once, but rereads their addresses."""
+    """Selects an RDMA port for each route. The ranking is fixed, but port addresses are reread."""
 
     def __init__(self, rdma_device: str = "", gpus: Sequence[str] = ()) -> None:
         """`rdma_device` is as for `connect`, and `gpus` holds PCI addresses."""

@@ -11,8 +11,8 @@ from holdfast_native import RdmaResolver
 
 
 class Searches:
-    """Resolves each peer's address on a thread before its queue pair connects. The kernel waits a
-    second for a next hop that does not respond, and pyverbs would hold the GIL meanwhile."""
+    """Resolves each peer's address on a separate thread before its queue pair connects. The kernel
+    waits a second if the next hop does not respond, and pyverbs would hold the GIL meanwhile."""
 
     def __init__(self) -> None:
         self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)

@@ -21,7 +21,7 @@ class Distance(NamedTuple):
     """How far an RDMA device is from a GPU. Lower is nearer."""
 
     minus_shared: int
-    """Minus the number of PCI bridges above both devices. A shared root complex counts as one."""
+    """The negated number of PCI bridges that both devices share, counting a root complex as one."""
     crosses_numa_nodes: bool
 
     def __str__(self) -> str:
@@ -66,7 +66,7 @@ class Topology:
     def tiers(self, gpu: str, devices: Sequence[str]) -> list[list[str]]:
         """Returns the RDMA devices in tiers, from the nearest to the farthest.
 
-        If several GPUs are equally near to the same devices, each GPU prefers a different share.
+        If several GPUs are equally near to the same devices, each GPU prefers a different subset.
         """
         groups = {each: self._groups(each, devices) for each in sorted({gpu, *self.gpus})}
         tiers = []

@@ -27,10 +27,10 @@ _EARLIEST = -2
 
 
 class Consumer:
-    """Reads new records from its positions on. `Topic.consumer` creates it. Not thread-safe.
+    """Reads a topic's records as they arrive. `Topic.consumer` creates it. Not thread-safe.
 
-    Consumers of one group do not share the partitions among themselves. For that, give each its
-    own `partitions`, or use a Kafka client.
+    Consumers of one group do not divide the partitions among themselves. To divide the work, give
+    each consumer its own `partitions`, or use a Kafka client.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class Consumer:
         return records
 
     def __iter__(self) -> Iterator[Record]:
-        """Yields records forever. `commit` covers the records that have been yielded so far."""
+        """Yields records forever. `commit` marks the records yielded so far as consumed."""
         while True:
             self._sought.clear()
             for record in self._next(FETCH_WAIT_MS_MAX / 1000):

@@ -129,7 +129,7 @@ def _seek(namespace: Namespace, searches: Sequence[tuple[pb.FetchRequest.Item, i
             )
     items = _ask(namespace, request, 0)[0].items
     for (asked, _), here, found in zip(searches, items[::2], items[1::2], strict=True):
-        # Do not seek if `timestamp_max` is unset: the search wrongly skips such topic segments.
+        # Do not seek if `timestamp_max` is unknown, as the search would skip such a topic segment.
         if here.segments and here.segments[0].timestamp_max >= 0:
             start = found.segments[0].start_offset if found.segments else found.searched_offset
             asked.offset = max(asked.offset, start)
@@ -235,8 +235,8 @@ def _ask(
         is_over = monotonic() > end_s - _EARLY_S
         if is_over or any(it.segments or it.HasField("error") for it in reply.items):
             namespace.slice_leases.grace_s = reply.grace_ms / 1000
-            # The lease can be empty, because topic segments that are dropped or merged from now on
-            # stay readable for the grace period.
+            # The lease needs no slices yet. A topic segment that is dropped or merged from now on
+            # stays readable for the grace period anyway.
             return reply, SliceLease(namespace.slice_leases, (), began_s)
 
 
@@ -332,7 +332,7 @@ def _cut(
     limit: int,
     has_data: bool,
 ) -> Fetched | HoldfastError:
-    """Writes the offsets into the batches, and returns those from `asked.offset` up to `limit`."""
+    """Sets the batches' offsets, and returns up to `limit` bytes of batches from `asked.offset`."""
     if isinstance(data, HoldfastError):
         return data
     first = last = at = 0

@@ -41,13 +41,13 @@ _SETTING_NAMES = (*SETTINGS, "partitions", "retention_ms", "retention_bytes", "m
 
 
 class Streams:
-    """For gateways and other programs that handle record batches of many topics. Thread-safe.
+    """Appends and fetches the record batches of many topics, as gateways need to. Thread-safe.
 
         (appended,) = cluster.streams.append([("events", 0, holdfast.encode_batch(records))])
         (fetched,) = cluster.streams.fetch([("events", 0, appended.offset, 1 << 20)])
 
     Calls with several items return an error in the place of each item that failed. Its
-    `details["reason"]` tells the cases apart.
+    `details["reason"]` identifies the cause.
     """
 
     def __init__(self, namespace: Namespace) -> None:
@@ -144,7 +144,7 @@ class Streams:
         return info_of(self._namespace.call(methods.DESCRIBE_TOPIC, _request(name)))
 
     def describe_all(self) -> list[TopicInfo]:
-        """Returns the topics that this client's key covers, sorted by name, without `ranges`."""
+        """Returns the topics that the key can access, sorted by name, without `ranges`."""
         pages = self._pages(methods.LIST_TOPICS, pb.TopicQuery())
         return [info_of(topic) for page in pages for topic in page.topics]
 
@@ -173,7 +173,7 @@ class Streams:
     def stage(self, items: Sequence[Item]) -> StagedBatches:
         """The first half of `append`: validates and stores the batches.
 
-        The caller may then reuse their memory. It may overlap with the commit of earlier batches.
+        The caller can then reuse their memory. This call can run while earlier batches commit.
         """
         return self._appender.stage(items)
 
@@ -187,9 +187,10 @@ class Streams:
         """Returns whole record batches of each (topic, partition, offset, max bytes).
 
         Args:
-            wanted: They are served in order, so rotate them for fairness. A `FetchByTime` among
-                them skips the batches outside its times.
-            max_bytes: The limit for all together. The first batch is returned whatever its size.
+            wanted: The items to fetch. They are served in order, so rotate them for fairness. A
+                `FetchByTime` item skips the batches outside its time range.
+            max_bytes: The limit for all items together. The first batch is returned whatever its
+                size.
             wait_s: How long to wait while no item has records or an error.
         """
         if not 0 <= wait_s <= _WAIT_S_MAX:
@@ -199,8 +200,8 @@ class Streams:
     def watch(
         self, positions: Sequence[tuple[str, int, int]], wait_s: float
     ) -> list[Fetched | HoldfastError]:
-        """Waits up to 5 s until any of up to 2048 (topic, partition, offset) has a record or an
-        error. Returns each partition's range of offsets, and reads no records."""
+        """Waits at most 5 s for a record or an error at any of the (topic, partition, offset)
+        positions, up to 2048. Returns each partition's range of offsets, and reads no records."""
         if not 0 <= wait_s <= _WAIT_S_MAX or len(positions) > FETCH_ITEMS_MAX:
             raise InvalidArgument(
                 f"a watch takes up to {FETCH_ITEMS_MAX} positions, and no negative wait_s"
@@ -245,7 +246,8 @@ class Streams:
     def committed(
         self, group: str, topics: Iterable[str] | None = None, *, with_negative: bool = False
     ) -> list[GroupOffset]:
-        """Returns a group's offsets in `topics`, or in all topics that this client's key covers.
+        """Returns a group's offsets in `topics`, or in all topics that this client's key can
+        access.
 
         Negative offsets are left out unless `with_negative` is set.
         """
@@ -284,8 +286,8 @@ class Streams:
     def delete_group(
         self, group: str, topic: str | None = None, partitions: Iterable[int] | None = None
     ) -> None:
-        """Deletes a group's offsets: all that this client's key covers, or those in a topic, or
-        those in some of its partitions. Raises NotFound if it has none there."""
+        """Deletes a group's offsets in all topics that this client's key can access, or only in
+        `topic`, or only in its `partitions`. Raises NotFound if the group has none there."""
         names = [] if topic is None else [topic]
         if topic is None:
             names = sorted({it.topic for it in self.committed(group, with_negative=True)})

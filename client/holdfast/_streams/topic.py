@@ -70,9 +70,9 @@ class Topic:
     ) -> TopicInfo:
         """Changes the settings that are given, which may be any of those of `Streams.create`.
 
-        Partitions can only be added, which changes the partitions of keys. `properties` are merged
-        with those that exist, and an empty value removes one. Only the tenant's own API key can
-        lower `audit`. `redundancy` and `force` are as for `Volume.update`.
+        Partitions can only be added. Adding some changes which partition a key maps to.
+        `properties` are merged with the existing ones, and an empty value removes one. Only the
+        tenant's own API key can lower `audit`. `redundancy` and `force` are as for `Volume.update`.
         """
         self._info = info = self._streams.configure(
             self.name,
@@ -97,14 +97,14 @@ class Topic:
         timestamp_ms: int | None = None,
         partition: int | None = None,
     ) -> Position:
-        """Appends one record, and returns where it is once it is durable.
+        """Appends one record, waits until it is durable, and returns its position.
 
         Args:
             value: The content. A `str` is encoded as UTF-8.
             key: Records with the same key go to the same partition, and so keep their order.
             headers: Pairs of a name and a value.
-            timestamp_ms: Unix time; by default the present.
-            partition: By default chosen by the key, or in turn.
+            timestamp_ms: Unix time; by default the current time.
+            partition: By default chosen by the key, or round-robin without a key.
         """
         record = Record(
             as_bytes("value", value), as_bytes("key", key), headers, timestamp_ms, partition
@@ -114,7 +114,7 @@ class Topic:
     def produce_many(
         self, records: Iterable[Record], *, compression: str | None = None
     ) -> list[Position]:
-        """Appends records in order, and returns where each is once all are durable.
+        """Appends records in order, waits until all are durable, and returns their positions.
 
         After an error, any of them may have been appended.
 
@@ -182,7 +182,7 @@ class Topic:
         """Returns a consumer that follows the topic.
 
         Args:
-            group: It continues at this group's committed offsets, and `commit` stores them.
+            group: The consumer group. Reading starts at its offsets, and `commit` updates them.
             start: Where it begins in a partition without a committed offset: "earliest", "latest",
                 or offsets by partition.
             partitions: Those to read; by default all, including any that are added later.
@@ -202,6 +202,5 @@ class Topic:
 
 
 def _encoded_size(record: Record) -> int:
-    """Returns about how many bytes a record takes in a batch."""
     headers = sum(10 + len(name.encode()) + len(value or b"") for name, value in record.headers)
     return 32 + len(record.key or b"") + len(record.value or b"") + headers

@@ -48,12 +48,14 @@ class TableProgress:
 class TopicInfo:
     """The settings and usage of a topic. `Streams.create` describes the basic settings.
 
+    Below, the value at the end of a description is the default.
+
     Attributes:
         cleanup_policy: "delete", the default, applies retention. "compact" instead keeps the
             newest record of each key, and "compact,delete" does both.
         delete_retention_ms: How long compaction keeps a record without a value: 1 day.
-        min_compaction_lag_ms: How long after its append a record is left alone: 0.
-        max_compaction_lag_ms: When compaction starts whatever the dirty ratio: never.
+        min_compaction_lag_ms: How long after its append a record is exempt from compaction: 0.
+        max_compaction_lag_ms: The record age that forces a compaction at any dirty ratio: never.
         min_cleanable_dirty_ratio: The share of new bytes at which compaction starts: 0.5.
         timestamp_type: "CreateTime", the default, or "LogAppendTime", with which the time of
             the append replaces the timestamps of records.
@@ -63,7 +65,7 @@ class TopicInfo:
             after its last member has left: no limit.
         table: An Iceberg table, as "VOLUME.NAMESPACE.TABLE", that gets each record once. It is
             written with the rights of this client's key. "" means none.
-        table_interval_ms: How long records gather before they go to the table: 10 s.
+        table_interval_ms: How long records accumulate before they are written to the table: 10 s.
         table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
     """
 
@@ -114,8 +116,8 @@ class Position(NamedTuple):
 class PipelinedBatch(NamedTuple):
     """An item for `Streams.append`, sent before its producer's earlier batches are acknowledged.
 
-    A partition that has forgotten the producer refuses the batch with the reason
-    "unknown_producer", so that it cannot overtake a failed batch. The producer then sends its
+    A partition that has no state for the producer cannot tell whether an earlier batch has failed.
+    It therefore refuses this batch with the reason "unknown_producer". The producer then sends its
     oldest unacknowledged batch as a plain item.
     """
 

@@ -1,7 +1,7 @@
 """Serves the files of vector indexes to Lance, which reaches remote storage only over HTTP.
 
-The bridge speaks the part of S3 that Lance uses, on a loopback port of this process. Each channel
-has a random access key id as its secret, which never leaves the process.
+The bridge speaks the part of S3 that Lance uses, on a loopback port of this process. Each `Channel`
+authenticates with a random S3 access key id, which never leaves the process.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def storage_options(channel: Channel) -> dict[str, str]:
         "aws_unsigned_payload": "true",
         "aws_s3_express": "false",
         "allow_http": "true",
-        # Override the environment's proxy. The next line exempts the bridge from this one.
+        # Override the environment's proxy with a dummy, which `proxy_excludes` then bypasses.
         "proxy_url": endpoint,
         "proxy_excludes": "127.0.0.1",
         "client_max_retries": "0",  # The cluster's client has retried already.

@@ -1,4 +1,4 @@
-"""The Lance dataset of one mount: opens its versions, and commits changes to it."""
+"""The Lance dataset of one `Mount`: opens its versions, and commits changes to it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _TEXT_BATCH_ROWS = 1024
 
 
 class Dataset(Channel):
-    """A `Channel` with Lance's objects. All channels of one `Mount` share their caches."""
+    """A `Channel` that opens and changes the Lance dataset. A `Mount`'s channels share caches."""
 
     def __init__(self, mount: Mount) -> None:
         super().__init__(mount)
@@ -47,7 +47,6 @@ class Dataset(Channel):
         return found
 
     def create(self) -> None:
-        """Commits the first version, which is empty."""
         lance.write_dataset(
             schema_of(self.mount.info).empty_table(),
             self._uri,
@@ -84,7 +83,7 @@ class Dataset(Channel):
     def replace(
         self, version: Version, addresses: Iterable[int], added: list[FragmentMetadata]
     ) -> None:
-        """Commits the successor of `version`, without the rows at `addresses` and with `added`."""
+        """Commits the next version, which drops the rows at `addresses` and adds `added`."""
         offsets = defaultdict(list)
         for address in addresses:
             offsets[address >> 32].append(address & 0xFFFF_FFFF)

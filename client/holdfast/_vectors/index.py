@@ -212,7 +212,7 @@ class VectorIndex:
         return self._store.read(lambda version: _with_current_settings(version).searchable_keys)
 
     def list(self, *, with_data: bool = False, with_metadata: bool = True) -> Iterator[Vector]:
-        """Yields all vectors by key. One that exists during the whole listing appears once."""
+        """Yields all vectors in key order. A vector that exists throughout appears exactly once."""
         after = ""
         while page := self.list_page(after, with_data=with_data, with_metadata=with_metadata):
             yield from page
@@ -228,7 +228,7 @@ class VectorIndex:
         with_data: bool = False,
         with_metadata: bool = True,
     ) -> builtins.list[Vector]:
-        """Returns the first `limit` vectors (at most 1,000) behind the key `start_after`.
+        """Returns the first `limit` vectors (at most 1,000) after the key `start_after`.
 
         For parallel listings, the keys are divided into up to 16 `segments`, numbered from 0.
         """

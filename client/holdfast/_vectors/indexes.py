@@ -28,7 +28,8 @@ _RECENT_MAX = 64
 
 
 class VectorIndexes(ABC):
-    """A base class of `Cluster`, so that open indexes are never shared between access keys."""
+    """The vector index methods of `Cluster`. Each `Cluster` has its own open indexes, so access
+    keys never share them."""
 
     def __init__(self) -> None:
         self._index_stores: WeakValueDictionary[tuple[str, str], Store] = WeakValueDictionary()

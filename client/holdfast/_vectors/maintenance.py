@@ -55,7 +55,8 @@ def is_neglected(version: Version) -> bool:
 
 
 def compact(dataset: Dataset, version: Version, *, fully: bool) -> None:
-    """Merges the unindexed fragments, or all fragments if due or with `fully`. Raises Conflict."""
+    """Merges the unindexed fragments. Merges all fragments instead if `fully` is set, or if there
+    are too many small fragments or deleted rows. Raises Conflict."""
     fragments, recent = version.fragments, version.unindexed
     stored_rows = sum(fragment.size for fragment in fragments.values())
     small_fragments = len(fragments) - len(recent) - 2 * stored_rows // FRAGMENT_ROWS_MAX

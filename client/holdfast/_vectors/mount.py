@@ -1,4 +1,4 @@
-"""Lance's view of one index's files, with one access key's rights and with safe commits."""
+"""Gives Lance access to one index's files with one access key's rights, and guards its commits."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ class Conflict(Exception):  # noqa: N818
 
 
 class Mount:
-    """One unbroken history of an index. Its random id is part of every cache key.
+    """One access key's view of an index. Its random id is part of every cache key.
 
-    Caches rely on files that never change. The mount is therefore retired when a manifest does
+    The caches assume that files never change. The mount is therefore retired when a manifest does
     change, as after a rollback of the volume, and the next call makes a new one.
     """
 
@@ -221,8 +221,9 @@ class Channel:
             list(threads.map(put, addresses))
 
     def delete(self, paths: list[str]) -> None:
-        """Moves files to the trash directory instead of deleting them. After a rollback of the
-        volume, which may need the files again, that directory is gone and the move fails.
+        """Moves files to the trash directory instead of deleting them. This protects files that a
+        rollback of the volume has made live again: the rollback removes the trash directory, so the
+        move fails.
 
         Outside a cleanup this does nothing, because Lance may then be deleting the files of a
         commit that it wrongly believes to have failed.

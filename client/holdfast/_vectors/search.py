@@ -22,7 +22,7 @@ from holdfast._vectors.version import METRICS, Addresses, Version
 _PROBES_PER_ROOT = 3
 """A search first probes this many times sqrt(number of partitions) partitions."""
 _PROBES_MARGIN = 3
-"""A search ends once it has probed this many times as many partitions as its results span."""
+"""A search ends once it has probed this many times the partitions needed to reach its results."""
 _CANDIDATES_PER_RESULT = 4
 _CANDIDATES_MAX = 1 << 14
 _SAMPLE = 10
@@ -70,7 +70,8 @@ class Search:
         return sum(len(self._rows[number]) for number in fragments)
 
     def _search_index(self, kept: int) -> Addresses | None:
-        """Returns the nearest of the `kept` matching indexed rows, or None if a scan is needed."""
+        """Returns the nearest rows from the index, or None if a scan is needed. `kept` is the
+        number of indexed rows that match the filter."""
         version, wanted = self._version, max(self._top_k, _SAMPLE)
         candidates, partitions = _CANDIDATES_PER_RESULT * wanted, version.partitions
         if kept <= candidates or kept * _SPARSE <= version.count:
@@ -119,7 +120,7 @@ class Search:
         return int((squares <= squares[homes].max()).sum())
 
     def _scan(self, numbers: list[int]) -> Addresses:
-        """Returns a set of matching rows of the fragments `numbers` that has the nearest ones."""
+        """Returns candidate rows that include the nearest matches in the fragments `numbers`."""
         fragments = [self._version.fragments[number] for number in numbers]
         if self._count(numbers) > _RANKED_ROWS_MAX:
             options = {"k": max(self._top_k, _SAMPLE), "use_index": False}

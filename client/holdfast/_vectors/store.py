@@ -280,7 +280,7 @@ class Store:
                 writer.rebase(version.number)
 
     def change_text_search(self, change: Callable[[_Languages], _Languages]) -> None:
-        """Changes the settings and then the dataset. A busy dataset changes in the background."""
+        """Changes the settings, and then the dataset (in the background if that is busy)."""
         added = self._change_settings(change)
         try:
             with suppress(Busy), _holding(self._maintaining, _WAIT_S):
@@ -321,7 +321,8 @@ class Store:
     def optimize(self, *, fully: bool, wait_s: float = _OPTIMIZE_WAIT_S) -> None:
         """Runs one pass of maintenance. Raises Busy if it keeps conflicting with other writers."""
         with _holding(self._maintaining, wait_s):
-            # Pause writes on a retry: replacing a vector makes the compaction of its fragment fail.
+            # Pause writes on a retry, as a write to a fragment makes that fragment's compaction
+            # fail.
             self._repeat(partial(maintenance.compact, fully=fully), needs_pause=True)
             for step in (maintenance.index_text, maintenance.index):
                 self._repeat(partial(step, fully=fully), needs_pause=False)
@@ -341,7 +342,7 @@ class Store:
         raise Busy("other writers keep changing the index: retry")
 
     def _maintain(self, step: Callable[[Dataset, Version], None], *, is_exclusive: bool) -> None:
-        """Runs one step. Writes pause during its commit, or they would always commit first."""
+        """Runs one step. Writes pause during its commit, or the step would lose every race."""
         pause = _Pause(self._writing)
         try:
             pause.set(True)

@@ -1,7 +1,7 @@
 """The columns for text search: one for each searchable metadata key, with an inverted index.
 
-The settings say which keys are searchable, and the dataset follows them. The name of a column
-contains its key and language, so a writer fills exactly the columns of the version that it changes.
+The settings say which keys are searchable, and the dataset is updated to match later. A column's
+name contains its key and language, so a writer can fill a version's columns without the settings.
 """
 
 from __future__ import annotations

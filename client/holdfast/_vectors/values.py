@@ -38,7 +38,7 @@ _METADATA_KEYS_MAX = 50
 _METADATA_BYTES_MAX = 40 << 10
 _FILTERABLE_BYTES_MAX = 2 << 10
 _LENGTH_MAX = 1e18
-"""The limit on a vector's norm. Squares must neither overflow nor underflow in float32."""
+"""The limit on a vector's norm, so that the squared norm fits in a float32."""
 
 Primitive = str | bool | int | float
 

@@ -177,7 +177,7 @@ class Version:
 
     @cached_property
     def unindexed_texts(self) -> dict[str, int]:
-        """The number of rows that each inverted index lacks, and that every search reads."""
+        """The number of rows missing from each inverted index. Every search must scan them."""
         return {name: sum(self._outside(it).values()) for name, it in self.text_segments.items()}
 
     @cached_property

@@ -103,11 +103,11 @@ class VolumeBatch:
     def resolve(
         self, paths: Iterable[str], *, to_write: bool = False, return_exceptions: bool = False
     ) -> list[Any]:
-        """Returns each path with the symbolic links in it replaced by where they lead.
+        """Returns each path with its symbolic links resolved.
 
-        The result need not exist. A link that leaves the volume or loops fails with NotFound, and
-        one that leaves the prefixes of the key that made it with PermissionDenied. With `to_write`,
-        that key must also have been able to write there.
+        The result need not exist. A link that leaves the volume or loops fails with NotFound. A
+        link that leads outside the prefixes of the key that created it fails with PermissionDenied.
+        With `to_write`, that key must also have had write access to the target.
         """
         paths, kind = checked_paths(paths), ns.ReadOperation.RESOLVE
         outcomes = self._namespace.read_all(

@@ -173,7 +173,7 @@ def _pass_turn(queue: _Queue[Operation]) -> None:
 def split_by_size(
     sizes: Sequence[int], bytes_max: int, count_max: int | None = None
 ) -> Iterator[slice]:
-    """Splits items into consecutive groups within the limits. An oversized item gets its own."""
+    """Splits items into consecutive groups within the limits. An oversized item stays alone."""
     first = nbytes = 0
     for index, size in enumerate(sizes):
         if index > first and (nbytes + size > bytes_max or index - first == count_max):

@@ -194,7 +194,6 @@ def _difference_of(found: ns.PathDifference) -> Difference:
 
 
 def _content(reader: Reader, entry: Entry | None, *, of_base: bool) -> bytes:
-    """Returns the content of a file, or the target of a link."""
     if entry is None or not entry.size or entry.target:
         return b"" if entry is None else entry.target.encode()
     query = ns.ReadOperation(kind=ns.ReadOperation.OPEN, volume=reader.volume_id, path=entry.path)

@@ -121,21 +121,21 @@ class Files:
         if_match: str | None = None,
         attributes: Attributes | None = None,
     ) -> IO[Any]:
-        """Returns a seekable file object: a `ReadableFile`, a `WritableFile`, or text over either.
+        """Returns a seekable file object: a `ReadableFile`, a `WritableFile`, or a text wrapper.
 
             with volume.open("checkpoint.pt", "wb") as file:
                 torch.save(state, file)
 
         A new file appears atomically when it is closed, and not at all if its `with` block raises.
-        While an exception that was raised since the opening is in flight, `close()` replaces no
-        file. Both cases log a warning.
+        If `close()` is called while handling an exception that was raised after `open`, it does not
+        replace an existing file. Both cases log a warning.
 
         Args:
             path: The file.
             mode: "r", "w", "x", "a", "r+", "w+" or "x+", with "b" for bytes.
-            encoding: Of a text mode. The default is UTF-8.
+            encoding: The encoding in a text mode. The default is UTF-8.
             if_match: For "w": as for `put`.
-            attributes: Of a new file: those that `put` takes as keyword arguments.
+            attributes: The attributes of a new file, as in the keyword arguments of `put`.
         """
         check_text("mode", mode)
         if if_match is not None and "w" not in mode:

@@ -87,12 +87,12 @@ class Listings(Files):
                 print(change.kind, change.path)
 
         Args:
-            after: The position of the last change that was seen, or `info().position` for only
-                new ones. By default, starts with the oldest change that is kept.
+            after: The position of the last change that was seen, or `info().position` for only new
+                ones. By default, starts with the oldest change that is kept.
             follow: Wait for further changes instead of ending.
 
         Raises:
-            Expired: Changes behind `after` are no longer kept.
+            Expired: The changes that follow `after` are no longer kept.
         """
         page = self.changes_page(after)
 
@@ -109,7 +109,7 @@ class Listings(Files):
     ) -> ChangePage:
         """Returns one page of `changes`, of up to `limit` changes (at most 1,000).
 
-        While there is no change behind `after`, it waits for up to `wait_s` (at most an hour).
+        If no change follows `after` yet, it waits for up to `wait_s` (at most an hour).
         """
         checked_ms("wait_s", wait_s, 1000 * FOLLOW_S)
         check_integer("limit", limit, 1, PAGE_MAX)

@@ -114,7 +114,7 @@ class Namespace(LocalSite):
             if result.changes or result.more or monotonic() >= end_s:
                 return result
             query.position = result.position
-            # The sleep is positive only if the metadata node responded early.
+            # Pause only if the metadata node responded in less than `POLL_S`.
             with interruptible():
                 sleep(min(began_s + POLL_S, end_s) - monotonic())
 

@@ -217,7 +217,7 @@ class WritableFile(Save, io.BufferedIOBase):
         return size
 
     def discard(self) -> None:
-        """Closes the file without storing what is not stored yet."""
+        """Closes the file, and drops the data that is not stored yet."""
         draft, self._draft, self._buffer = self._draft, None, bytearray()
         if draft is not None:
             draft.discard()
@@ -249,8 +249,7 @@ class WritableFile(Save, io.BufferedIOBase):
             self.save_state.warn(f"was stored while {cause}, and may be incomplete")
 
     def _check_conditions(self, if_absent: bool, if_match: str = "") -> None:
-        """Checks the permission and the conditions before data is sent, with an empty
-        allocation."""
+        """Sends an empty allocation, to check the permission and conditions before any data."""
         probe = write_operation(_Kind.ALLOCATE, self._writer.volume.id, self.name, if_absent)
         probe.if_match = if_match
         self._writer.namespace.write(probe)

@@ -55,7 +55,7 @@ class Prefetch:
         self._paid_until_s = monotonic()
 
     def run(self, entries: Iterator[Entry]) -> PrefetchReport:
-        """Fetches the files among `entries`. One that is deleted meanwhile is left out."""
+        """Fetches the files among `entries`, and skips any that is deleted meanwhile."""
         paths = (entry.path for entry in entries if entry.kind == "file")
         while page := list(islice(paths, _FILES_AT_ONCE)):
             files = self._open(page)
@@ -109,7 +109,7 @@ class Prefetch:
             self._finish_oldest(page_size)
         if self._bytes_per_s:
             Event().wait(self._paid_until_s - monotonic())
-            # Allow up to 0.5 s of unused bandwidth to be made up, because round trips take time.
+            # Carry over up to 0.5 s of unused bandwidth, to make up for time lost in round trips.
             self._paid_until_s = (
                 max(self._paid_until_s, monotonic() - 0.5) + nbytes / self._bytes_per_s
             )

@@ -16,9 +16,10 @@ class Reencoding:
     """The progress of a change of redundancy. Sizes are those of chunks, before redundancy."""
 
     source: str
-    """The previous redundancy. Until the change ends, some data may have only this one.
+    """The previous redundancy. Until the change ends, some data may still be stored with it.
 
-    If a change has replaced an unfinished one, this is the weaker of their sources."""
+    If this change replaced an unfinished change, it is the weaker of their two sources.
+    """
     done_bytes: int
     total_bytes: int
     is_listing: bool

@@ -98,16 +98,19 @@ class Sharing:
         fence_after: float | None = None,
         force: bool = False,
     ) -> SharingStatus:
-        """Makes the volume appear at another site, and returns once it has.
+        """Shares the volume with another site, and waits until that site has confirmed it.
 
         Args:
             site: A site with which the tenant is linked.
-            replica: Whether that site keeps a full replica; by default, as it does now.
-            fence_after: Makes the replica the standby, which can be promoted even if the home is
-                only cut off, because the home stops serving after this many seconds without contact
-                with it. With 0 it is a plain replica, which is what a new one is by default.
-            force: Stop waiting for a response from an unreachable site: a replica after the home
-                was down, or a standby that gives up that role. You vouch that it is not promoted.
+            replica: Whether that site keeps a full replica. None leaves this unchanged.
+            fence_after: A value above 0 makes the replica the standby. The home stops serving after
+                this many seconds without contact with the standby. The standby can therefore be
+                promoted safely even if the home is only cut off. 0 makes it a plain replica, which
+                is the default for a new replica.
+            force: Makes the home stop waiting for `site`, which is unreachable. After a downtime,
+                the home waits for each replica to confirm that it was not promoted. It also waits
+                for a standby to confirm that it has lost that role. With `force`, you guarantee
+                that the replica at `site` is not promoted.
         """
         request = self._request(site, force)
         if replica is not None:
@@ -129,12 +132,12 @@ class Sharing:
         return status
 
     def unshare(self, site: str, *, force: bool = False) -> None:
-        """Takes the volume away from a site, and returns once its cache and replica are dropped.
+        """Stops sharing the volume with a site, and waits until it has dropped its copy and cache.
 
         Args:
             site: The site.
-            force: Do not wait for the site, and vouch that its replica is not promoted. At a site
-                other than the home, with its own name: drop the copy of a volume that is lost.
+            force: Do not wait for the site, and guarantee that its replica is not promoted. A site
+                other than the home can pass its own name, to drop its copy of a lost volume.
         """
         self._namespace.change(methods.UNSHARE_VOLUME, self._request(site, force))
         if not force:
@@ -185,10 +188,10 @@ class Sharing:
         )
 
     def promote(self, *, home_is_lost: bool = False, force: bool = False) -> SharingStatus:
-        """Makes this site's replica the home, when that is lost. Returns once it is served.
+        """Makes this site the volume's home after the old home was lost, and waits until it serves.
 
         Changes that the replica lacks are lost: see `status` first. The call waits until the old
-        home must have stopped serving.
+        home is certain to have stopped serving.
 
         Args:
             home_is_lost: You confirm that the home is lost for good, not only cut off, and that no

@@ -1,4 +1,4 @@
-"""Keeps the slices of open files and running uploads from garbage collection."""
+"""Protects the slices of open files and running uploads from garbage collection."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def now_s() -> float:
 
 
 class SliceLease:
-    """Keeps slices from garbage collection until `release`, which the owner must always call.
+    """Protects slices from garbage collection until `release`, which must always be called.
 
     Dropping the object is not enough. Any error, even a handled one, can keep the frames of all its
     callers in a reference cycle, which an idle process never collects.

@@ -21,7 +21,7 @@ _STOCK_MAX = 1024
 
 
 class Shape(NamedTuple):
-    """What a spare slice can be used for."""
+    """The properties that a spare slice must have to fit a write."""
 
     volume: int
     size_class: int
@@ -29,7 +29,7 @@ class Shape(NamedTuple):
 
 
 class Spare(NamedTuple):
-    """One slice in stock."""
+    """One preallocated slice."""
 
     secret: bytes
     allocated_at_s: float
@@ -38,7 +38,7 @@ class Spare(NamedTuple):
 
 
 class Spares:
-    """The stock of one client. Thread-safe."""
+    """The spare slices of one client. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = Lock()

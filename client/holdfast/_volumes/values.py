@@ -126,8 +126,8 @@ class ChangePage:
     more: bool
     """Whether the log already has changes after `position`."""
     restored_position: int = 0
-    """Where the log resumed after the latest restore from a backup, or 0. When this changes, writes
-    beyond the reader's position may have been undone, including its own."""
+    """The position at which the log resumed after the latest restore from a backup, or 0. If it
+    changes, writes after the reader's position may have been undone, even the reader's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +209,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
 def oldest_first(snapshots: list[ns.VolumeRecord]) -> list[ns.VolumeRecord]:
     """Sorts the snapshots of one volume by position, since ids and clocks differ between sites.
 
-    Ties are broken by revision, or by time if a snapshot is from below feature level 10.
+    Ties are broken by revision, or by time if a snapshot was taken before feature level 10.
     """
     by_time = {it.position for it in snapshots if not it.revision}
     return sorted(

@@ -104,9 +104,9 @@ class Volume(Listings):
     def permitted_prefixes(
         self, action: Literal["read", "list", "create", "write"]
     ) -> tuple[str, ...]:
-        """Returns what paths must start with for this client's key to have `action` on them.
+        """Returns the path prefixes under which this client's key permits `action`.
 
-        The prefix "" stands for every path, and the result is empty if the key has none.
+        The prefix "" stands for every path, and an empty result for no path.
         """
         for permitted in self._record.permitted:
             if action in permitted.actions:
@@ -265,18 +265,18 @@ class Volume(Listings):
         paths: Sequence[str] | None = None,
         renames: bool = True,
     ) -> Diff:
-        """Yields what differs between this state and a `later` one of the same family.
+        """Yields the differences from this state to a `later` one that shares its history.
 
             for change in clone.diff():
                 print(change.kind, change.path)
 
-        Its time depends on the size of the difference. Like a listing, it is exact only for what
-        does not change meanwhile. A key with prefixes sees the paths that it may list.
+        Its duration depends on the size of the difference. Like a listing, it is exact only for
+        what does not change meanwhile. A key with prefixes sees the paths that it may list.
 
         Args:
             later: A snapshot, clone or volume. Without it, this clone is compared with its base:
-                the state in which it began, or which was last merged. The key needs its rights
-                in the origin for that.
+                its state when it was created or last merged. For that, the key needs the same
+                rights in the origin.
             paths: The files and directories to compare; by default all.
             renames: With False, a rename appears as deletions and additions of each path.
         """
@@ -355,7 +355,8 @@ class Volume(Listings):
         bytes_per_s: int | None = None,
         progress: Callable[[int, int], None] | None = None,
     ) -> PrefetchReport:
-        """Fills this site's cache with files whose home is another site. The home only counts them.
+        """Fetches the volume's files from its home into this site's cache. If this site is the
+        home, it only counts the files.
 
         Args:
             prefix: What their paths start with.

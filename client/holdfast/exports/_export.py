@@ -57,23 +57,26 @@ def export_volume(
     adopt: bool = False,
     progress: Callable[[int], None] = lambda _: None,
 ) -> ExportReport:
-    """Adds a state of a volume to the export at `url`, and deletes those that are no longer kept.
+    """Exports a snapshot of a volume to `url` as a new state, and deletes states beyond `keep`.
 
         report = export_volume(cluster, "datasets", "s3://backups/datasets")
 
     Args:
-        cluster: Its key must read, list and manage the whole volume.
+        cluster: Its key must be able to read, list and manage the whole volume.
         name: A volume, of which a snapshot is taken, or `volume@snapshot`.
         url: A folder of an object store that only this export uses.
-        keep: The number of states to keep, with the new one. By default as before, and at first 7.
-        max_age_s: From now on, the cluster reports a problem when the newest state is older.
+        keep: The number of states to keep, including the new one. The default is the previous
+            value, or 7 for a new export.
+        max_age_s: From now on, the cluster reports a problem if the newest state exceeds this age.
         full: Send all data again and trust nothing in the store, as after damage to the export.
-        adopt: Continue an export of another volume, or of changes that a restore has undone.
-        progress: Is called with each further number of bytes that were read.
+        adopt: Continue the export even if it is of another volume, or has changes that a restore
+            has undone.
+        progress: Is called with the number of bytes read since its previous call.
 
     Raises:
         PermissionDenied: The key has prefixes, or a residency policy forbids exports.
-        FailedPrecondition: The URL is in this cluster or in other use, or another export was first.
+        FailedPrecondition: The URL is in this cluster or is used for something else, or a
+            concurrent export committed first.
         Corrupt: A file of the volume is lost, or the export is damaged.
     """
     if keep is not None:
@@ -164,7 +167,7 @@ class _Export:
             )
 
     def settings(self) -> dict[str, Any]:
-        """Returns the volume's present settings, because snapshots have none."""
+        """Returns the volume's current settings, because snapshots have none."""
         info, settings = self.volume.info(), asdict(self.volume.objects.settings())
         for name in [it for it in settings["properties"] if it.startswith(EXPORT_PREFIX)]:
             del settings["properties"][name]
@@ -172,14 +175,15 @@ class _Export:
         return settings | {name: getattr(info, name) for name in names}
 
     def mark(self) -> ExportMark | None:
-        """Returns the mark with the export's time and allowed age, or None."""
+        """Returns the volume property that records the export's time and allowed age, or None."""
         return ExportMark.parse(self.volume.objects.settings().properties.get(self._property, ""))
 
     def put_mark(self, mark: ExportMark | None) -> None:
         self.volume.objects.configure(properties={self._property: mark and mark.encode()})
 
     def expect(self, max_age_s: int) -> None:
-        """Records the allowed age. Call it before using the store, so that failures are noticed."""
+        """Records the allowed age. Call it before using the store, so that the cluster reports an
+        overdue export even if the store fails."""
         old = self.mark()
         new = ExportMark(old.time_ms if old else int(1000 * time.time()), max_age_s)
         if new != old:
@@ -302,7 +306,7 @@ class _Run:
     def _compacted(self, number: int, manifests: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Merges the newest manifests until each has over twice the entries of all later ones.
 
-        Their number thus grows with the logarithm of the changes. The first is never rewritten.
+        The number of manifests thus grows only logarithmically. The first is never rewritten.
         """
         first, count = len(manifests) - 1, manifests[-1]["entries"]
         while first > 1 and manifests[first - 1]["entries"] <= 2 * count:

@@ -47,7 +47,7 @@ class State:
     snapshot: str
     snapshot_id: int
     position: int
-    """A change log position at or after the snapshot. It reveals if a restore lost changes."""
+    """A change log position at or after the snapshot, to detect changes lost in a restore."""
     time_ms: int
     """When the snapshot was taken."""
     files: int

@@ -63,13 +63,13 @@ def verify_state(
     number: int | None = None,
     progress: Callable[[int], None] = lambda _: None,
 ) -> State:
-    """Reads all of one state against its checksums, and returns it. It needs no cluster.
+    """Verifies the checksums of all data of one state, and returns the state. It needs no cluster.
 
     Args:
         url: The export.
         report: Is called with the path of each damaged file, and what is wrong.
         number: The state; by default the newest.
-        progress: Is called with each further number of bytes that were read.
+        progress: Is called with the number of bytes read since its previous call.
 
     Raises:
         NotFound: The state is not kept.
@@ -95,16 +95,16 @@ def import_volume(
     number: int | None = None,
     progress: Callable[[int], None] = lambda _: None,
 ) -> State:
-    """Restores a state as a new volume, and returns it. A second call continues an interrupted one.
+    """Restores a state as a new volume, and returns the state. It resumes an interrupted import.
 
         import_volume(cluster, "s3://backups/datasets", "datasets")
 
     Args:
-        cluster: Its key must read, write, delete and manage the whole volume.
+        cluster: Its key must be able to read, write, delete and manage the whole volume.
         url: The export.
         name: The new volume. One that was created and never written to is accepted as well.
         number: The state; by default the newest, or that of the interrupted import.
-        progress: Is called with each further number of bytes that were read.
+        progress: Is called with the number of bytes read since its previous call.
 
     Raises:
         AlreadyExists: The volume is in use.

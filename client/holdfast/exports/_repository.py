@@ -5,7 +5,8 @@ There are no locks. Three rules keep concurrent and delayed exports from doing d
 - State N+1 is committed by creating its file, which succeeds for only one export.
 - It refers only to objects that state N refers to, and to new ones with N+1 in their names.
 - After state N, only objects with numbers up to N are deleted, and only if no state that N keeps
-  refers to them. By the second rule no later state can, however late the deletion happens.
+  refers to them. By the second rule no later state can refer to them either, however late the
+  deletion happens.
 """
 
 from __future__ import annotations
@@ -152,8 +153,8 @@ class Repository:
         kept = [*newest.earlier, newest.number]
         dropped = [it for it in self.numbers() if it < newest.number and it not in kept]
         try:
-            # Sweep only when a state from before the oldest kept state's full export is dropped,
-            # because that is when most objects become unused.
+            # Sweep only when a dropped state predates the full export that the oldest kept state
+            # builds on, because that is when most objects become unused.
             sweeps = bool(dropped) and dropped[0] < self.state(kept[0]).last_full
             used = self.objects_of(map(self.state, kept)) if sweeps else set()
         except Corrupt:

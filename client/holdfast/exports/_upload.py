@@ -130,8 +130,8 @@ class Upload:
 
     def _store(self, data: bytes, checksum: str) -> str:
         """Starts the upload of data unless it is stored already, and returns the object's name."""
-        # Much new data may come from a rename or an append, and so be stored already. Above this
-        # amount, indexing the old objects costs less than sending the data again.
+        # Data that looks new may be stored already, as after a rename or an append. Beyond this
+        # amount, indexing the old objects to find such data costs less than sending it again.
         if self._reusable and self.sent_bytes + len(data) > 1000 * self._reusable.files:
             self.reuse_earlier_objects()
         if (name := self._stored.get((checksum, len(data)))) is None:

@@ -127,8 +127,8 @@ class _Output(io.RawIOBase):
 
 
 class _CompressedSave(Save, io.BufferedIOBase):
-    """A compressor that also closes its file, because a close by the garbage collector would hide
-    errors."""
+    """A compressor that also closes its file. Otherwise the garbage collector would close the file,
+    and errors would go unnoticed."""
 
     def __init__(self, file: Any, compressor: IO[bytes]) -> None:
         self._file, self._compressor = file, compressor

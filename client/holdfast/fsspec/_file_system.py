@@ -457,7 +457,7 @@ class HoldfastFileSystem(AbstractFileSystem):
 
 
 def _get_all(volume: Volume, paths: list[str]) -> list[Any]:
-    """Returns the bytes or the error of each file, also of those behind links to directories."""
+    """Returns the bytes or the error of each file, even if its path has links to directories."""
     found = dict(zip(paths, volume.batch.get(paths, return_exceptions=True), strict=True))
     missing = [path for path in paths if isinstance(found[path], NotFound)]
     resolved = dict(

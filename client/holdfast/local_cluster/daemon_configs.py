@@ -140,7 +140,7 @@ def _write(folder: Path, text: str) -> Path:
 def prepare_flash(folder: Path, data_nodes: int) -> int:
     """Creates a sparse flash file in a data node's folder unless it has one. Returns its MiB.
 
-    A file keeps its size for life. The new files of all nodes take at most half of the free space.
+    An existing file is not resized. The new files of all nodes take at most half of the free space.
     """
     path = folder / "flash"
     if path.exists() and (found_mib := path.stat().st_size >> 20) >= FLASH_MIB_MIN:

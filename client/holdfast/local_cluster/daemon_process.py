@@ -158,7 +158,7 @@ class DaemonProcess:
         self.start()
 
     def let_go(self) -> None:
-        """In a forked child, releases the daemon so that it exits with the parent."""
+        """In a forked child, closes the inherited pipe, so the daemon exits with the parent."""
         self._close_lifeline()
         self._process = None
 
@@ -174,9 +174,8 @@ class DaemonProcess:
             # These errors mean that the thread has exited.
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 states.add((thread / "stat").read_bytes().rpartition(b")")[2].split()[0])
-        # A thread in uninterruptible sleep (D) counts as paused, because it stops before it runs
-        # again. It may never wake during the pause, as when a mount's thread waits for its own
-        # mount.
+        # A thread in uninterruptible sleep (D) counts as paused, because it stops as soon as it
+        # wakes. Waiting for that could take forever, as when it waits for its own paused mount.
         return states != {b"D"} and states <= {b"T", b"t", b"D"}
 
     def _close_lifeline(self) -> None:

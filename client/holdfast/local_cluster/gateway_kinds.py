@@ -69,7 +69,8 @@ GATEWAYS = {kind.name: kind for kind in _KINDS}
 def select_gateways(serve: Sequence[str]) -> tuple[str, ...]:
     """Returns the names of the gateways to run, with those that they need.
 
-    "all" leaves out those whose extra is missing. Raises InvalidArgument if one of them is named.
+    "all" skips gateways whose package extra is missing. Naming such a gateway raises
+    InvalidArgument.
     """
     names = _split(serve)
     if unknown := names - {"all", *GATEWAYS}:

@@ -65,8 +65,8 @@ class LocalLayout:
     gc_grace_s: int = TIMES.gc_grace_s
     """Seconds for which the data of deleted files is kept."""
     durable_flash: bool = False
-    """Whether, with a `flash_mib` of 0, data nodes get a sparse flash file for volumes and durable
-    spaces only. It has 8 GiB, or less on a small disk."""
+    """Whether data nodes get a sparse flash file even if `flash_mib` is 0. It is used only for
+    volumes and durable spaces, and has 8 GiB, or less on a small disk."""
     serve: Sequence[str] = ()
     """The gateways to run, such as `["grpc"]`. Text may name several with commas, or be "all"
     for those whose extras are installed."""

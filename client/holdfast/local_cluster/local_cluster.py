@@ -376,7 +376,6 @@ class LocalCluster:
         wait_for("contact with all metadata nodes", are_reachable, deadline_s)
 
     def _status(self) -> pb.StatusReply | None:
-        """Returns the cluster's status, or None if no member responds."""
         try:
             return self.admin.status()
         except HoldfastError as error:

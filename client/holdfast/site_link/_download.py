@@ -17,8 +17,8 @@ from holdfast_proto import sites_pb2 as pb
 _STALL_S, _OUTAGE_S = 20.0, 86_400.0
 """How long a download is retried without success while the link is up, and while it is down.
 
-An outage is waited out, because giving up loses the parts of unfinished chunks. A client's fetch is
-ended much earlier by its `Flow`.
+The second limit is long, because giving up would lose the received parts of unfinished chunks. A
+client's fetch is ended much earlier by its `Flow`.
 """
 _RETRY_S = 0.25
 _TRIMMED_BYTES_MAX = 16 << 10

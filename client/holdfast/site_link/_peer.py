@@ -1,4 +1,4 @@
-"""The link to one other site: its connections, its directory, and its read leases."""
+"""The link to one other site: its connections, its list of shared volumes, and its read leases."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ metadata node relays the call to this gateway."""
 _BULK_S = 60.0
 _GRANTED_S = 30.0
 _BYTES_PER_S_MIN = 4 << 10
-"""The lowest expected bandwidth. A call's deadline allows its minimum size at this rate."""
+"""The lowest expected bandwidth. A call's deadline includes time for its data at this rate."""
 _POLL_S = 3.0
 _LOST_POLLS, _LOST_S = 3, 5.0
 """A site counts as unreachable once this many polls in a row have failed, over this much time."""
@@ -103,12 +103,12 @@ class Peer:
         """Runs the transfers of chunks, so that a slow site holds up no other."""
         self.window = Window()
         self.downloads = ThreadPoolExecutor(CALLS_MAX, f"holdfast-fetch-{info.name}")
-        """Runs the calls that the window has granted."""
+        """Runs the fetch calls that `window` has admitted."""
         self.serves_ranges = False
         self.local_version = 0
         self.has_refused = False
-        """Whether some of the peer's volumes were not accepted here, or are no longer listed. The
-        merge of the peer's directory is then repeated periodically."""
+        """Whether this site has refused some of the peer's volumes, or the peer no longer lists
+        some. If so, `_merge_if_due` periodically stores the peer's list of volumes again."""
         self._local, self._on_directory = local, on_directory
         # Polls and small calls get their own connection, so that they never queue behind chunks.
         self._control, *self._bulk = (
@@ -124,8 +124,8 @@ class Peer:
         self._leases: tuple[frozenset[int], float] = (frozenset(), 0.0)
         """The serial numbers of the read leases that are held, and when they expire."""
         self._merged = (0, 0, 0, 0.0)
-        """As of the last merge: the version of the peer's directory, the versions of this site's
-        state at the merge and before the poll, and the time."""
+        """Recorded by the last merge in `_merge_if_due`: the version of the peer's directory, this
+        site's state version at the merge, its state version before the poll, and the time."""
         self._closed = Event()
         Thread(target=self._poll, name=f"holdfast-poll-{info.name}", daemon=True).start()
 
@@ -183,7 +183,7 @@ class Peer:
             self._status.received_bytes += received_bytes
 
     def _poll(self) -> None:
-        """Polls the peer. Only this loop sets read leases, so a late reply cannot restore one."""
+        """Polls the peer. Only this loop sets read leases, so no late reply can revive one."""
         poll, directory, deadline_s = pb.Poll(), pb.Directory(), _POLL_S
         fetched_at_s = now_s()
         while not self._closed.is_set():

@@ -56,7 +56,7 @@ class ReadCache:
         self._volumes: Collection[int] = ()
 
     def keep_only(self, volumes: Collection[int]) -> None:
-        """Drops the results of all other volumes, and takes no new ones for them."""
+        """Drops the results of volumes outside `volumes`, and stops caching new ones for them."""
         with self._lock:
             has_shrunk, self._volumes = any(each not in volumes for each in self._volumes), volumes
             for key in self._entries.keys() if has_shrunk else ():

@@ -115,8 +115,8 @@ class Round:
 
 
 def _steps(page: pb.RowPage) -> Iterator[tuple[list[pb.Row], list[pb.SliceInfo]]]:
-    """Yields groups of rows with their slices. Once a group's rows are stored, they keep its slices
-    from garbage collection, so those need no more slice leases."""
+    """Yields groups of rows with their slices. Once a group's rows are stored, they protect its
+    slices from garbage collection, so the slice leases can end."""
     rows, slices, nbytes = list[pb.Row](), dict[bytes, pb.SliceInfo](), 0
     for row in page.rows:
         rows.append(row)

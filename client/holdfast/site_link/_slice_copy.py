@@ -49,7 +49,7 @@ class SliceCopy:
         return bool(self._leased)
 
     def renew(self) -> None:
-        """Keeps what a running or failed copy has stored from garbage collection."""
+        """Renews the slice leases that protect the data of a running or failed copy."""
         if self._leased and (began_s := now_s()) - self._renewed_at_s > _RENEW_S:
             for group in self._leased:
                 self.store(pb.SiteCommand(lease_slices=group))

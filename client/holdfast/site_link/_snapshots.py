@@ -30,7 +30,6 @@ class KnownSnapshots:
         return (volume, snapshot) in self._deleted
 
     def keep_only(self, volumes: Collection[int]) -> None:
-        """Forgets the snapshots of all other volumes."""
         with self._lock:
             self._existing = {volume: self._existing.get(volume, {}) for volume in volumes}
 
@@ -52,7 +51,7 @@ class KnownSnapshots:
             self._delete(volume, {snapshot} if snapshot else self._named(volume, name))
 
     def note_list(self, volume: int, existing: pb.SnapshotIds) -> None:
-        """Notes that a volume had no other snapshots than these."""
+        """Records as deleted the older snapshots that are missing from the home's list."""
         with self._lock:
             known = self._existing.get(volume, {})
             unlisted = known.keys() - set(existing.ids)

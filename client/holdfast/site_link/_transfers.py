@@ -45,7 +45,7 @@ def keys_of_write_keys(write_keys: Sequence[bytes]) -> list[bytes]:
 
 
 class Jobs:
-    """Lets a transfer outlast the short calls of its client. Thread-safe."""
+    """Runs transfers in the background, while clients poll them with short calls. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = Lock()

@@ -18,9 +18,9 @@ _QUEUE_S = 0.4
 """The queueing delay that transfers may cause on the link, which also delays all other calls."""
 _GROWTH_MAX = 8
 _PERIOD_S = 5.0
-"""The window shrinks if the measured throughput has not justified it for one to two periods."""
+"""The period over which throughput is measured. An underused window shrinks after one or two."""
 _RESERVE = 0.5
-"""Flows together may exceed the window by this fraction, so a stalled one blocks no other."""
+"""The fraction by which all flows may exceed the window, so a stalled flow blocks no other."""
 CHECK_S = 0.5
 
 
@@ -50,7 +50,7 @@ class Grant:
 
 
 class Window:
-    """A delay-based congestion window: the link's rate times the sum of RTT and `_QUEUE_S`.
+    """A delay-based congestion window. Its size is the link's rate x (RTT + `_QUEUE_S`).
 
     A call thus takes about a second on any link, and a connection reset loses little. Thread-safe.
     """
@@ -105,7 +105,7 @@ class Window:
         with self._lock:
             took_s, size = max(self._clock() - grant.given_at_s, 1e-6), self._size_bytes
             self._delivered_bytes += nbytes
-            # The smallest window builds no queue, so a slow call under it shows that the RTT grew.
+            # The smallest window causes no queueing, so a slow call then means that the RTT grew.
             if took_s < self._round_trip_s or nbytes <= size == _BYTES_MIN:
                 self._round_trip_s = took_s
             growth = min((self._round_trip_s + _QUEUE_S) / took_s, _GROWTH_MAX)

@@ -22,7 +22,7 @@ class Pending:
     record: Event | None
     """The event, or None for the end of a partition, which may follow a gap in the offsets."""
     is_counted: bool
-    """Whether `next_offset` already has the count of lost events, or needs none."""
+    """Whether the metadata of `next_offset` has the count of lost events, or does not need it."""
     due_s: float
     """When the event's batch is delivered, even if it is not full."""
     batch_size: int = 1

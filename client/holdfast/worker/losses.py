@@ -24,7 +24,7 @@ class LossCounter:
         self._newest: dict[int, int] = {}
         """The last offset seen in each partition, including partitions that were revoked."""
         self._stored: dict[int, int] = {}
-        """The last offset to commit in each partition. It lags `_newest` while events wait."""
+        """The last offset stored for commit, by partition. It lags `_newest` while events wait."""
 
     def advance(self, partition: int, offset: int, next_offset: int) -> TopicPartition:
         """Counts the events that were dropped between the previous call and `offset`.

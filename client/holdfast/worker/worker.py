@@ -114,7 +114,7 @@ class Worker:
                         delivery.step()
 
     def _find_gateways(self, cluster: Cluster) -> None:
-        """Updates the Kafka settings if the key has changed, or all their gateways are gone."""
+        """Updates the Kafka settings if the key has changed, or all gateways in use are gone."""
         key = cluster._key()  # A role's key changes when the role is changed.
         if self._settings.get("sasl.password", key) != key:
             self._settings = self._settings | {"sasl.password": key}
@@ -220,7 +220,7 @@ def _commit_baseline(cluster: Cluster, group: str, topic: str) -> None:
 
 
 def _open_topic(cluster: Cluster, name: str, partitions: int, function: str) -> Topic:
-    """Opens or creates a function's topic. Workers delete its finished events, not retention."""
+    """Opens or creates a function's topic. It has no retention: workers delete finished events."""
     try:
         topic = cluster.topic(name)
     except NotFound:

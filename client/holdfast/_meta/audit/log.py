@@ -60,7 +60,7 @@ class Filters(TypedDict, total=False):
 
 
 class AuditLog:
-    """The audit records that the caller may see: an operator all, and a tenant its own.
+    """Reads audit records. An operator sees all records, and a tenant sees only its own.
 
         for record in cluster.audit.records(volume="datasets", outcome="denied"):
             print(record.actor, record.action, record.path)
@@ -88,9 +88,9 @@ class AuditLog:
             limit: The most records to return, up to 1,000.
             tenant, category, actor, key, subject, outcome: The value of that field of the record.
             action: The action in any letter case, such as "put".
-            volume: A volume, which includes its snapshots.
+            volume: A volume's name. Records of its snapshots match too.
             prefix: What the path or the source starts with.
-            since_ms, until_ms: A range of Unix times, without its end.
+            since_ms, until_ms: A range of Unix times. `until_ms` is exclusive.
         """
         check_integer("limit", limit, 1, PAGE_RECORDS_MAX)
         check_integer("cursor", cursor or 0, 0, _UINT64_MAX)
@@ -168,7 +168,7 @@ class AuditLog:
         Args:
             max_age_s: Seconds for which records are kept, at least a day. None leaves it unchanged.
             max_log_bytes: The size of one log in the metadata store, at least 64 KiB.
-            max_total_bytes: The size of all logs beyond which the large ones stop growing.
+            max_total_bytes: Once all logs together exceed this size, the large ones stop growing.
             max_archive_bytes: The size of one log on the data nodes, at least 1 MiB. 0 stands for a
                 share of the cluster's flash.
         """

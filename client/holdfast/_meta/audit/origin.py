@@ -1,4 +1,4 @@
-"""Lets a gateway state for which of its clients it makes a call."""
+"""`on_behalf_of`, with which a gateway attributes its calls to a client in the audit log."""
 
 from __future__ import annotations
 

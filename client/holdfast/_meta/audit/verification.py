@@ -73,7 +73,6 @@ class _Chain:
         self.problems: list[str] = []
 
     def check(self, read: _Read) -> None:
-        """Verifies the log's hash chain, and fills in `records` and `problems`."""
         head = self._head
         request = pb.AuditReadRequest(tenant_number=head.tenant_number, category=head.category)
         while len(self.problems) < _PROBLEMS_PER_LOG_MAX:

@@ -48,7 +48,7 @@ def compact_if_due(reader: Reader, writer: Writer, changed: ns.OperationResult) 
                 _rewrite_all(reader, writer, file, spans)
             if not spans:
                 break
-        # A write adds at most three extents, so `count % 24 < 3` holds about every eighth write.
+        # Merge about every eighth write. A write adds up to 3 extents, so it cannot skip the test.
         if count > _CROWDED_EXTENTS or (count > _EXTENTS_TOLERATED and count % 24 < 3):
             _merge_runs(reader, writer, changed)
     except HoldfastError as error:

@@ -12,7 +12,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 
 class Draft:
-    """Appends every write to one stream, and notes where in the file it belongs.
+    """An uncommitted file. Each write is appended to one `Stream`, and its file offset is noted.
 
     If the file was written from start to end, the commit takes the stream as it is. Otherwise it
     reads the stream back, and writes the file again in order.
@@ -65,7 +65,6 @@ class Draft:
         self._stream.forbid_replacing()
 
     def commit(self) -> ns.OperationResult:
-        """Stores the file atomically."""
         self._end_run()
         unmoved = sum(it.length for it in self._extents if it.offset == it.slice_offset)
         if unmoved == self.size == self._streamed_bytes:
@@ -77,7 +76,7 @@ class Draft:
             return ordered.commit()
 
     def discard(self) -> None:
-        """Leaves what was not committed to garbage collection."""
+        """Abandons the uncommitted data, which is then garbage-collected."""
         self._stream.close()
 
     def _new_stream(self) -> Stream:

@@ -46,7 +46,7 @@ class Memory(Closing):
             view = memoryview(buffer)
             return view.cast("B") if view.nbytes else memoryview(bytearray())
         except (TypeError, ValueError, BufferError):
-            # The source lacks the buffer protocol. Its region finds the address, or raises.
+            # The source lacks the buffer protocol, so get its address by registering it.
             native = self.region._native
             view = memoryview((ctypes.c_char * native.nbytes).from_address(native.address))
             return view.cast("B").toreadonly() if native.readonly else view.cast("B")

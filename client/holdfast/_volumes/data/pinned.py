@@ -52,7 +52,8 @@ class PinnedFile(Closing, Generic[Info]):
         return ranges
 
     def content_id(self) -> str:
-        """Returns an id that no file with other bytes has, in any cluster. No data is read.
+        """Returns an id of the content without reading it. Equal ids mean equal bytes, even across
+        clusters.
 
         Unlike an ETag, a writer cannot choose it. Snapshots, clones, renames and copies that share
         the data keep it. The same bytes may get another id when they are written again.

@@ -95,11 +95,10 @@ class Reader:
         return [self._layout(*pair, began_s, to_write) for pair in pairs]
 
     def open(self, path: str, *, to_write: bool = False) -> Layout:
-        """Returns the layout of one file, or raises its error. See `open_all`."""
         return checked(self.open_all([path], to_write=to_write)[0])
 
     def open_range(self, path: str, start: int, end: int) -> Layout:
-        """As `open`, but the layout may lack extents before `start` and behind `end`."""
+        """As `open`, but the layout may lack extents before `start` and after `end`."""
         operation = ns.ReadOperation(kind=ns.ReadOperation.OPEN, volume=self._volume.id, path=path)
         operation.range.start, operation.range.end = start, end
         began_s = now_s()
@@ -125,7 +124,7 @@ class Reader:
         self, operation: ns.ReadOperation, outcome: Outcome, began_s: float, to_write: bool
     ) -> Layout | HoldfastError:
         path = operation.path
-        # The prefixes that each link so far was limited to. The target must be within all.
+        # The allowed prefixes of each link followed so far. The target must match one of each.
         limits: list[tuple[str, ...]] = []
         for _ in range(_SYMLINKS_MAX + 1):
             if isinstance(outcome, HoldfastError):

@@ -65,7 +65,7 @@ class Slicing:
         """Starts the puts of each item's data, given the write secrets of its slices.
 
         A last slice that does not fill a large chunk is padded. The padded slices of all items are
-        put together, one buffer for each size class.
+        collected in one buffer for each size class.
         """
         padded: dict[int, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
         for secrets, memory in items:

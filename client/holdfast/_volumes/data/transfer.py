@@ -61,7 +61,7 @@ class _Call:
     indices: Sequence[int]
     pending: Pending[GetResult] | Pending[PutResult] | None = None
     crossing: Callable[[], int] | None = None
-    """Waits for the transfer of these chunks from or to another site."""
+    """A function that waits until these chunks have been transferred from or to another site."""
     tried: frozenset[int] = frozenset()
     """The numbers of the other spaces that were tried since the last backoff."""
 
@@ -99,13 +99,13 @@ class Transfer:
         self._stall_s = timeouts.file_s
         self.definite_s = _DEFINITE_S
         self.hints: dict[int, int] = {}
-        """By size class, the space outside `spaces` where a get last found moved chunks."""
+        """For each size class, the space where a get last found chunks that had left `spaces`."""
         self._call_s = min(self._stall_s, max(timeouts.put_s, timeouts.get_s, _CALL_S_MIN))
 
     def add(self, size_class: int, keys: Sequence[bytes], region: Region, offset: int) -> None:
         """Starts moving chunks that lie end to end in `region` from `offset` on.
 
-        Gets take the keys of the chunks, and puts their write keys.
+        For a get, `keys` are the chunk keys. For a put, they are the chunks' write keys.
         """
         spaces = home.location.spaces if (home := home_of(self._lease)) else self._spaces
         if not (self._is_put and self._lease.spaces):
@@ -226,7 +226,7 @@ class Transfer:
             self._start(call)
 
     def _relocate(self, call: _Call) -> bool:
-        """Replaces the oldest call by calls on other spaces, if any of those has its chunks."""
+        """Retries the oldest call in other spaces. Returns False if no space is left to try."""
         tried = call.tried if isinstance(call.space, NotFound) else call.tried | {call.space.number}
         groups = untried_spaces(self._namespace, call.keys, tried)
         if not any(groups):

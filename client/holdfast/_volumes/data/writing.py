@@ -190,7 +190,7 @@ class Writer:
 
 
 class Stream(Closing):
-    """Data of unknown length for one operation, written in bounded memory.
+    """Writes data of unknown length for one operation, using bounded memory.
 
     Each new slice is as large as all earlier ones together, so even a large file has few slices.
     With `expected_bytes`, a new slice has room for all the data that is still expected.
@@ -259,7 +259,7 @@ class Stream(Closing):
         return self._writer.namespace.write(self._operation)
 
     def close(self) -> None:
-        """Stops the transfer, and leaves what was not committed to garbage collection."""
+        """Stops the transfer. Uncommitted data is then garbage-collected."""
         self._transfer.cancel()
         self._lease.release()
 

@@ -25,7 +25,7 @@ _Group = tuple[object, ...]
 class ObjectsAio:
     """`await volume.objects.aio.stat(key)`. Concurrent calls of a kind run as one `_many` call.
 
-    Calls gather while the batch before them runs, and then share round trips and chunk transfers.
+    Calls queue up while the previous batch runs, and then share round trips and chunk transfers.
     """
 
     def __init__(self, stat: _Many, open_: _Many, read: _Many, put: _Many, delete: _Many) -> None:

@@ -61,11 +61,11 @@ class Objects:
         with volume.objects.open("/any/../key/") as file:
             file.read(0, 3)
 
-    A key is any text of 1 to 1,024 bytes without NUL. A directory from `mkdir` is an empty object,
-    and a symbolic link one that holds its target, except through `following_links`. The `_many`
-    calls share round trips, and return each failure in place of its value. Errors are those of
-    `Volume`. If a delete marker was found instead of an object, `details["delete_marker"]` of
-    NotFound is its version id.
+    A key is any text of 1 to 1,024 bytes without NUL. A directory from `mkdir` appears as an empty
+    object. A symbolic link appears as an object that contains its target, except in
+    `following_links`. The `_many` calls share round trips, and return each failure in place of its
+    value. Errors are those of `Volume`. If a delete marker was found instead of an object,
+    `details["delete_marker"]` of NotFound is its version id.
     """
 
     def __init__(self, reader: Reader, writer: Writer, follows_links: bool = False) -> None:
@@ -139,11 +139,11 @@ class Objects:
 
         Args:
             prefix: Any text.
-            delimiter: Keys that have it behind the prefix are rolled up into common prefixes.
+            delimiter: Keys that contain it after the prefix are rolled up into common prefixes.
             after: Leave out the keys and common prefixes up to and including this one.
             limit: Objects and common prefixes together, from 0 to 1,000.
             versions: List all versions and delete markers, the newest of each key first.
-            after_version: Continue behind this version of the key `after`: a page's `last_version`.
+            after_version: Continue after this version of the key `after`. Pass `last_version`.
         """
         encode_literal(prefix, PATH_BYTES_MAX)
         encode_literal(delimiter, PATH_BYTES_MAX)

@@ -88,7 +88,7 @@ class ObjectPut(NamedTuple):
 
 
 class ObjectDelete(NamedTuple):
-    """An item for `Objects.delete_many`. The conditions always hold for a key with no versions."""
+    """An item for `Objects.delete_many`. A key without versions meets every condition."""
 
     key: str
     version: str | None = None

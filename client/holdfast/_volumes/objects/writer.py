@@ -43,13 +43,13 @@ class ObjectWriter(Closing, Generic[Stored]):
         return self._stream.write(data)
 
     def commit(self, *, etag: str = "", **attributes: Unpack[Attributes]) -> Stored:
-        """Commits the data, if the conditions hold. A part keeps only `xattrs`."""
+        """Commits the data if the conditions are met. A part stores no attribute but `xattrs`."""
         check_text("etag", etag)
         configured(self._operation, attributes=attributes).etag = etag
         return self._convert(self._stream.commit().entry)
 
     def close(self) -> None:
-        """Leaves what was not committed to garbage collection."""
+        """Abandons the uncommitted data, which is then garbage-collected."""
         self._stream.close()
 
 

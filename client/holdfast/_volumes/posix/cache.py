@@ -44,7 +44,7 @@ class Cache:
         self.changed_at: dict[int, int] = {}
         """The logical time of this mount's last change to each inode."""
         self.steps: dict[int, int] = {}
-        """The journal step of the last deferred change to each inode."""
+        """The position in the journal (the step) of the last deferred change to each inode."""
         self.plain_links: set[int] = set()
         """The inodes of symbolic links that are known to have no `link_limit` (prefix limit)."""
         self._tree: Tree | None = None

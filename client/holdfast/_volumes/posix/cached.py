@@ -111,7 +111,7 @@ class CachedPosix(Posix):
         return self._holder.direct_calls
 
     def deferred_usage(self) -> tuple[int, int]:
-        """Returns the most that the uncommitted changes add to the usage, and their number."""
+        """Returns the most bytes that uncommitted changes can add, and the number of changes."""
         with self._changed:
             lease = self._holder.lease
             return (lease.journal.growth_bytes(), len(lease.journal)) if lease else (0, 0)
@@ -125,7 +125,7 @@ class CachedPosix(Posix):
 
     @contextmanager
     def provided(self, check: Callable[[], None]) -> Iterator[None]:
-        """Makes the changes in this context depend on `check`, which raises to prevent them.
+        """Sets a precondition for the changes in this context. `check` raises to prevent them.
 
         `check` runs now, and again after each wait for the journal, because deferred changes may
         have been lost during the wait.
@@ -167,7 +167,7 @@ class CachedPosix(Posix):
         return saved.SerializeToString()
 
     def restore_pinned(self, saved: bytes, info: FileStat) -> PinnedFile[FileStat]:
-        """Pins the version that `save_pinned` has described, and that has the state `info`."""
+        """Pins the version that `save_pinned` has described. `info` becomes its attributes."""
         content = handover.PinnedContent.FromString(saved)
         layout = self._reader.layout_of(content.entry, content.renewed_at_s)
         return PinnedFile(self._reader, layout, info)
@@ -246,7 +246,8 @@ class CachedPosix(Posix):
         may_defer = self._write_back and session is locks and not _IS_UNDEFERRED.get()
         if may_defer and (pinned := self._deferring.update(operation, writes, locks)) is not None:
             return pinned
-        # Call `_fence` before `_sent`. It may store locks, which would wait for this very change.
+        # Call `_fence` before `_sent`. `_fence` may have to store locks, and inside `_sent` that
+        # would wait for this change, which is a deadlock.
         if session is not None:
             operation.session = session._fence(operation.inode)
         with self._sent(operation) as note:
@@ -309,7 +310,7 @@ class CachedPosix(Posix):
 
 
 def _deleting(operation: _Kind) -> Callable[[Journal], bool]:
-    """Returns a test of whether `operation` is a delete that may overtake a journal that is out of
-    space. Such a delete may free the space that the journal waits for."""
+    """Returns a predicate that says whether `operation` may overtake a journal that is out of
+    space. Only a delete of unrelated files may, because it can free the space that is needed."""
     is_delete, deleted = operation.kind == _Kind.DELETE, FileRef(operation.path)
     return lambda journal: is_delete and not journal.concerns(deleted, is_tree=True)

@@ -80,7 +80,7 @@ class CachedReads:
         return self._on_file(directory, lambda cache: cache.listing(directory, cursor))
 
     def direct(self, file: AnyFile | AnyName) -> AbstractContextManager[None]:
-        """Wraps a read from the cluster, which first waits for the journal to be committed.
+        """Wraps a read from the cluster, and first waits for the journal to be committed.
 
         If the journal is blocked by a quota and has no change of this file, the read goes ahead. A
         listing then lacks the uncommitted names, but no file shows outdated content.

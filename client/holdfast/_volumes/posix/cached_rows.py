@@ -38,7 +38,9 @@ class Directory:
 
 
 class MissError(Exception):
-    """A cache miss. An empty `name` means a whole listing, and no `directory` the subtree's top."""
+    """Raised when the cache lacks the entry `name` of `directory`. An empty `name` means that the
+    directory's whole listing is needed. If `directory` is None, the top directory of the subtree is
+    not cached yet."""
 
     def __init__(self, directory: Directory | None, name: bytes = b"") -> None:
         super().__init__(name)
@@ -50,7 +52,8 @@ class UncachedError(Exception):
 
 
 class CachedRows:
-    """Cached rows for the file handlers, as `WritableRows`. An unknown row raises MissError.
+    """Implements `WritableRows` in memory, so that the metadata nodes' handlers can run on the
+    cache. Reading a row that is not cached raises MissError.
 
     Every inode that a cached entry refers to is cached too. Rows hold no file content.
     """
@@ -64,7 +67,7 @@ class CachedRows:
         """The inodes whose rows may be wrong, such as hard links with a name elsewhere."""
         self.refuses_outdated = False
         self.nbytes = 0
-        """Roughly the memory of all rows."""
+        """The approximate memory usage of all rows."""
 
     def get(self, key: bytes) -> bytes | None:
         number = int.from_bytes(key[1:9])
@@ -104,7 +107,7 @@ class CachedRows:
         number = int.from_bytes(key[1:9])
         if key[0] != _INODE:
             self.set_name(self.directories[number], key[9:], 0)
-        # Keep an outdated inode, because it may have another hard link.
+        # Keep an outdated inode. Its link count may be wrong, so another name may still use it.
         elif number not in self.outdated:
             self.nbytes -= _INODE_BYTES + len(self.inodes.pop(number))
             self.nbytes -= _DIRECTORY_BYTES * bool(self.directories.pop(number, None))

@@ -41,7 +41,7 @@ class KeptContentError(Exception):
 
 
 class MemoryContent:
-    """The `Content` of a small file. A gap is filled with zeros, or raises UncachedError.
+    """The `Content` of a small file. Small gaps are zero-filled, and others raise UncachedError.
 
     `kept` is the part of the old content that the update keeps, and `etag` is the old content's
     ETag. `data` is what the update writes. If `etag` is None, the update must keep nothing.
@@ -50,7 +50,7 @@ class MemoryContent:
     def __init__(self, kept: bytes, etag: str | None, data: bytes) -> None:
         self.buffer, self.etag, self.data = bytearray(kept), etag, data
         self.has_filled = False
-        """Whether it has zeros that the update did not write."""
+        """Whether a gap was filled with zeros."""
         self.updated = b""
 
     def cut(self, size: int) -> None:
@@ -108,7 +108,7 @@ def _apply(
     node = handler(editor, operation) if content is None else handler(editor, operation, content)
     editor.save()
     if message.kind == _Kind.SYMLINK:
-        # A link's prefix limit never applies to its own creator.
+        # A link's `link_limit` never applies to the key that created the link.
         cache.plain_links.add(node.number)
     elif node.number not in cache.rows.inodes:
         cache.contents.pop(node.number)

@@ -60,7 +60,7 @@ class JournalEvents:
     """The callbacks of a journal, which it calls on its own thread and without its lock."""
 
     lapsed: Callable[[], Sequence[ns.ChangeRecord] | None]
-    """Resumes the delegation. Returns what others have changed meanwhile, or None if unknown."""
+    """Reacquires the delegation. Returns changes by others since it lapsed, or None if unknown."""
     failed: Callable[[], None]
     """Called before changes are dropped. It must prevent further changes from being deferred."""
     lost: Callable[[Sequence[Deferred], HoldfastError], None]
@@ -280,7 +280,7 @@ class Journal:
 
 
 def _is_transient(error: HoldfastError) -> bool:
-    """Returns whether to retry after an error. Slices that expired in an outage are retried."""
+    """Returns whether to retry a commit. That includes one whose slices expired in an outage."""
     has_expired = isinstance(error, Expired) and error.reason is not Reason.LEASE_LOST
     return error.retryable or has_expired or isinstance(error, OutcomeUnknown)
 

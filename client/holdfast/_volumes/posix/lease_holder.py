@@ -41,7 +41,7 @@ _UNCONTENDED_S = 3.0
 """A subtree lease that has lasted this long resets the backoff."""
 _UNSUPPORTED_S = 30.0
 _WAIT_S = 0.5
-"""The limit on two waits: of a lease request for running changes, and of calls for the request."""
+"""How long a lease request waits for changes in flight, and how long calls wait for the request."""
 _CHANGE_PAGES_MAX = 100
 _OF_CONTENT = (ns.WriteOperation.CREATE, ns.WriteOperation.PUT, ns.WriteOperation.UPDATE)
 
@@ -104,7 +104,6 @@ class SubtreeLeaseHolder:
         self._calls_since_s = 0.0
 
     def tick(self) -> int:
-        """Advances the logical clock, and returns its value."""
         self.ticks += 1
         return self.ticks
 
@@ -140,7 +139,7 @@ class SubtreeLeaseHolder:
 
         Args:
             step: The last journal step to wait for; by default all.
-            is_leased: False for a change that the cache will not learn of. It recalls the lease.
+            is_leased: False for a change that bypasses the cache. Such a change recalls the lease.
             is_apart: Says whether the call may overtake a journal that waits for free space.
         """
         with self.changed:

@@ -31,7 +31,7 @@ class FileLock(NamedTuple):
     is_flock: bool = False
     """As on Linux, `flock` and `fcntl` locks do not conflict with each other."""
     pid: int = 0
-    """The process id, which conflicting requests of the same session get to see."""
+    """The process id, which is reported to conflicting requests of the same session."""
 
 
 class LockSession(Closing):

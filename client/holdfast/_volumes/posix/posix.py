@@ -37,11 +37,11 @@ _Kind = ns.WriteOperation
 class Posix:
     """`volume.posix`: a volume's files with the semantics of POSIX. Thread-safe.
 
-    A call names a path of up to 5,120 bytes, so that access keys and the change log apply as for
-    any other. It also names the inode that it expects there, or as the directory. With an
-    `EntryRef`, the cluster finds that inode where it is now. If it is gone, or a `FileRef` or
-    `NameRef` is outdated, the call raises NotFound with `details["stale"]`. Other errors are those
-    of `Volume`.
+    Each call names a path of up to 5,120 bytes, which access checks and the change log need. It
+    also names the expected inode of the file, or of its parent directory. With an `EntryRef`, the
+    cluster finds that inode even if it has moved. If the inode is gone, or a `FileRef` or `NameRef`
+    is outdated, the call raises NotFound with `details["stale"]`. Other errors are those of
+    `Volume`.
 
     No call follows a symbolic link, creates parents, or removes a parent that became empty.
     """
@@ -61,7 +61,7 @@ class Posix:
         return stat_of(self._namespace.read(self._query(ns.ReadOperation.STAT, file)).entry)
 
     def open(self, file: AnyFile | AnyName) -> PinnedFile[FileStat]:
-        """As `stat`, with the present content for reading. The caller must close it."""
+        """As `stat`, but also opens the current content for reading. The caller must close it."""
         return self._pinned(
             only(self._reader.open_each([self._query(ns.ReadOperation.OPEN, file)]))
         )
@@ -208,7 +208,8 @@ class Posix:
             attributes: Are set last. By default, `mtime_ns` is the cluster's time.
 
         Raises:
-            NotFound: With `details["applied"]`, the file was moved just after the update.
+            NotFound: If `details["applied"]` is set, the update succeeded, but the file was moved
+                before it could be opened.
         """
         operation = self._operation(_Kind.UPDATE, file, attributes)
         if kept_bytes is not None:
@@ -259,7 +260,7 @@ def target_of(operation: ns.WriteOperation) -> AnyFile:
 
 
 def add_writes(operation: ns.WriteOperation, writes: Sequence[FileWrite]) -> bytearray:
-    """Adds the ranges and staged pieces, and returns the data that must follow those pieces."""
+    """Adds the writes' ranges and staged data to `operation`. Returns the data not yet stored."""
     starts: dict[StagedData, int] = {}
     staged_bytes, data = 0, bytearray()
     for write in writes:

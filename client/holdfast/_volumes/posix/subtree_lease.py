@@ -77,8 +77,8 @@ class SubtreeLease:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lease still excludes others, even if it is ending. Unlike `left_s`, this does
-        not reset the idle time."""
+        """Whether the lease still blocks other clients' changes, even if it is ending. Unlike
+        `left_s`, this does not reset the idle time."""
         return not self._is_returned and now_s() < self._valid_until_s
 
     def is_still_held(self) -> bool:

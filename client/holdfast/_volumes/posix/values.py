@@ -57,9 +57,9 @@ class FileStat(NamedTuple):
         return stat.S_ISDIR(self.mode)
 
     def checked_target(self, root: str) -> str:
-        """Returns the target of a link from `Posix.stat`, for a kernel to follow in a mount or a
-        copy of the directory `root`. Raises PermissionDenied if it may lead outside
-        `link_limits`."""
+        """Returns the target of a link from `Posix.stat`, if it is safe for a kernel to follow.
+        `root` is the directory that is mounted or copied. Raises PermissionDenied if the target
+        might lead outside `link_limits`."""
         if not self.link_limits:
             return self.target
         steps = [step for step in self.target.split("/") if step not in ("", ".")]
@@ -135,11 +135,11 @@ class NameRef(NamedTuple):
 
 
 class EntryRef(NamedTuple):
-    """A name in a directory, or the inode that had it, wherever other clients have moved them.
+    """A reference to a name or an inode that stays valid when other clients move it.
 
-    It can stand for a `NameRef`, and with `inode` for a `FileRef`. The cluster follows moves within
-    the first of `directories`, to paths that the key may list. Below feature level 10 it follows
-    none, and ignores `position`.
+    It can replace a `NameRef` or, if `inode` is set, a `FileRef`. The cluster tracks moves that
+    stay below `directories[0]` and end at a path that the key may list. Below feature level 10 it
+    tracks no moves, and ignores `position`.
     """
 
     path: str

@@ -1,4 +1,4 @@
-"""Routes each call on a volume to its home site, and retries after "moved" or "wait"."""
+"""Routes each call on a volume to its home site, and retries when told to wait or redirected."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ class Router:
         return home.location.is_local
 
     def check_copy(self, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:
-        """Raises PermissionDenied if a copy that the client carries out would escape a policy."""
+        """Raises PermissionDenied if a client-side copy would violate a residency policy."""
         if source.name != target.name:
             with suppress(VersionSkew):  # Metadata nodes of an earlier release lack this check.
                 check = pb.CopyCheck(source=source.name, target=target.name)

@@ -23,8 +23,8 @@ class CircuitBreaker:
     It logs once when an outage starts and once when it ends. In between, one trial call passes
     after each pause, and the pauses double up to 15 s.
 
-    Data nodes and metadata nodes fail independently, so while a space is open only its calls
-    determine the state.
+    Data nodes and metadata nodes fail independently, so while a space is open, only calls to data
+    nodes open or close the breaker.
     """
 
     def __init__(self, counters: Counters, log: logging.Logger, clock: Callable[[], float]) -> None:

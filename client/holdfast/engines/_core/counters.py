@@ -37,7 +37,6 @@ class Counters:
             return dict(self._total)
 
     def take_increments(self) -> dict[str, float]:
-        """Returns what was added to each counter since the previous call."""
         with self._lock:
             increments, self._increments = dict(self._increments), Counter()
         return {name: float(amount) for name, amount in increments.items()}

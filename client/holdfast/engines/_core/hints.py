@@ -48,7 +48,7 @@ class HintReader:
         self._quiet_until = -math.inf
 
     def read(self, envelope: object, session: object = None, session_s: float = 0) -> Hints:
-        """Returns the hints of a request, or none if any is malformed.
+        """Returns the hints of a request, or empty hints if any is malformed.
 
         Args:
             envelope: The request's `kv_hints`, or None.

@@ -94,8 +94,9 @@ class KvLeases(Generic[Group, Key]):
         blocks: Mapping[Group, Sequence[Key]],
         start: Callable[[SpaceHandle, Keys], PendingCall],
     ) -> None:
-        """Calls `start` on all spaces in rounds, each with the next range of keys. A tenant that
-        reaches its limit then retains a usable prefix of every KV shard, not all of just one."""
+        """Calls `start` in rounds, each of which takes the next range of keys to all spaces. If the
+        tenant reaches its limit, it has then retained a usable prefix of every KV shard, instead of
+        one whole shard and nothing of the others."""
         rounds = -(-max(map(len, blocks.values()), default=0) // _ROUND_KEYS)
         for turn in range(rounds):
             calls = [

@@ -120,9 +120,8 @@ class CheckpointSettings(EngineSettings):
     share blocks again. If False, the engine shares nothing from then until it restarts.
     """
     harmless_settings: tuple[str, ...] = ()
-    """Engine settings that Holdfast does not know and that the operator guarantees not to change
-    the KV cache. Name them as the warning at start-up does.
-    """
+    """Engine settings that are unknown to Holdfast, but that the operator guarantees have no effect
+    on the KV cache. Use the names that the warning at start-up shows."""
 
 
 class HostCacheSettings(CheckpointSettings):

@@ -62,7 +62,6 @@ class SpaceHandle:
         return self._space is not None
 
     def attach(self, space: Space) -> None:
-        """Starts using the opened space, and notifies the callbacks that wait for it."""
         self._space = space
         self.refused = None
         self._call_opened()

@@ -27,8 +27,8 @@ _FROM_FOLDER = frozenset(
      "instanttensor", "layered", "mistral", "npcache", "pt", "runai_streamer",
      "runai_streamer_sharded", "safetensors", "sharded_state"}
 )  # fmt: skip
-"""The load formats of vLLM and SGLang that are known to read the files which name the model. Any
-other one may take its weights from a peer, a cache or a store."""
+"""The load formats of vLLM and SGLang that are known to read the weights from the model's own
+files. Any other format might take them from a peer, a cache or a store."""
 _NAMES = {"torch_dtype": "dtype"}
 """Maps older configuration keys to their current names."""
 _BY_LENGTH = ("dynamic", "longrope", "su")
@@ -123,7 +123,7 @@ def weights_named(
             "identify them with the setting weights_id"
         )
     own = settings.weights
-    if own is None:  # The model's digest also covers a draft that is read from the same files.
+    if own is None:  # Skip a draft that is read from the model's own files.
         drafts = [draft for draft in drafts if replace(draft, load_format=None) != model]
     else:
         load_format = None  # The setting `weights` names the files explicitly.

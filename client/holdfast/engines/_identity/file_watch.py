@@ -15,7 +15,7 @@ _SUFFIXES = (*WEIGHT_SUFFIXES, ".json")
 _LINKS_MAX = 40
 """The most symbolic links that one path may traverse, as in Linux."""
 _START_NS = 50_000_000
-"""A margin for the rounding of the process start time. No engine reads weights this soon."""
+"""A margin for the rounding of the process start time. No engine reads weights within it."""
 
 Stamp = tuple[tuple[str, int, int, int], ...]
 """Path, inode, size and change time of every file and symbolic link of a checkpoint."""
@@ -79,8 +79,8 @@ def process_start_ns() -> int:
 
 
 def _was_renamed(folder: Path, found: os.stat_result, since_ns: int) -> bool:
-    """Returns whether `folder` was renamed after `since_ns`. A rename sets its ctime and its
-    parent's, whereas a new entry in the folder sets both its ctime and its mtime."""
+    """Returns whether `folder` was renamed after `since_ns`. A rename sets the ctime of the folder
+    and of its parent. A new entry in the folder instead sets the folder's ctime and mtime."""
     return found.st_ctime_ns != found.st_mtime_ns and folder.parent.stat().st_ctime_ns >= since_ns
 
 

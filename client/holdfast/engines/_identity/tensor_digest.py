@@ -54,8 +54,8 @@ def _tensor_digest(tensor: Any) -> str:
 
 
 def _packed_rows(name: str, layer: Any, emptied: Any) -> Iterator[Any]:
-    """vLLM's CPU backend moves a linear layer's weights into its kernel and leaves an empty
-    parameter. Multiplying by the identity matrix reads them back."""
+    """Yields the weights of a linear layer that vLLM's CPU backend has moved into its kernel,
+    leaving the parameter empty. Multiplying by the identity matrix reads them back."""
     width = getattr(layer, "input_size_per_partition", None) or getattr(layer, "input_size", None)
     if width is None or not hasattr(layer, "cpu_linear"):
         raise Unsupported(f"layer {name} keeps its weights outside of its parameters")

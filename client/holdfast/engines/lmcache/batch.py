@@ -25,14 +25,13 @@ class CompletionQueue:
         self._closed = False
 
     def add(self, completion: Completion) -> None:
-        """Appends a completion. The descriptor becomes readable when the queue was empty."""
+        """Appends a completion, and makes the descriptor readable if the queue was empty."""
         with self._lock:
             self._waiting.append(completion)
             if len(self._waiting) == 1 and not self._closed:
                 os.eventfd_write(self.descriptor, 1)
 
     def take(self) -> list[Completion]:
-        """Returns all queued completions and resets the descriptor."""
         with self._lock:
             if self._waiting and not self._closed:
                 with contextlib.suppress(BlockingIOError):

@@ -145,7 +145,6 @@ class Dispatcher:
         self._thread.start()
 
     def take(self, batch: Batch) -> None:
-        """Queues a batch without blocking."""
         self._inbox.put(batch)
         if self._finished:
             self._refuse_inbox()

@@ -24,8 +24,8 @@ class Positions:
             following[name.family] += 1
 
     def of(self, names: Sequence[ObjectName | None]) -> list[int]:
-        """Returns the positions of the objects of a store. An object that was not looked up follows
-        the previous object of the same KV shard."""
+        """Returns the positions of the objects of a store. An object that was not looked up gets
+        the position after that of the previous object of the same KV shard."""
         following: Counter[str] = Counter()
         positions = [0] * len(names)
         for index, name in enumerate(names):

@@ -36,8 +36,9 @@ class Spaces:
 
     LMCache's lookups carry no sizes. All objects of a family (model, rank, group) have one size,
     which this process learns by storing or loading one. Until then, it asks every space of the
-    model. To find those of other servers, it takes each size in the tenant's space names, computes
-    the name that this model's space would have, and checks whether that space exists.
+    model. To find the spaces that other servers have created, it takes each size in the tenant's
+    space names, computes the name that this model's space would have, and checks whether that space
+    exists.
     """
 
     def __init__(

@@ -192,7 +192,7 @@ class Backend:
         return self._masked(pool, keys, save)
 
     def follow_hints(self, envelope: object, prefix: Sequence[str], keys: Sequence[str]) -> None:
-        """Applies the `kv_hints` of a lookup of `keys`, which follow the pages `prefix`."""
+        """Applies the `kv_hints` of a lookup of `keys`. `prefix` has the pages before `keys`."""
         # If ranks disagree about a hit, SGLang repeats the lookup with fewer keys and the same
         # envelope. Skip that repetition.
         if envelope is None or envelope is self._last_envelope or self._has_prefixes is False:
@@ -216,11 +216,9 @@ class Backend:
             )
 
     def load_flat(self, key: str, tensor: Any) -> bool:
-        """Reads a page of the main pool into a flat tensor, and returns whether it was found."""
         return self._guarded(False, [key], partial(self._flat, tensor, PageStore.load_into))
 
     def save_flat(self, key: str, tensor: Any) -> bool:
-        """Stores a page of the main pool from a flat tensor, and returns whether it is stored."""
         return self._guarded(False, [key], partial(self._flat, tensor, PageStore.save_out_of))
 
     def clear(self) -> bool:

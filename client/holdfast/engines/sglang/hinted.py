@@ -1,4 +1,4 @@
-"""Applies the KV hints that SGLang passes with a lookup, also to pages that it stores later."""
+"""Applies the KV hints of an SGLang lookup to its pages, including pages that are stored later."""
 
 from __future__ import annotations
 

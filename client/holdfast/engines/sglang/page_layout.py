@@ -176,7 +176,6 @@ def _tensors(pool: Any) -> Sequence[Any]:
 
 
 def _spans(tensors: Sequence[Any]) -> tuple[Span, ...]:
-    """Returns one span for each distinct storage of `tensors`, in their order."""
     found: dict[int, Span] = {}
     for tensor in tensors:
         if not _on_host(tensor):

@@ -186,11 +186,9 @@ class PageStore:
         return self._pages_moved("save", self.pages, keys, slots, first_position)
 
     def load_into(self, key: str, page: HostPages) -> bool:
-        """Reads a page into memory outside the pool, and returns whether it was found."""
         return bool(self._pages_moved("load", page, [key], np.zeros(1, np.int64), 0)[0])
 
     def save_out_of(self, key: str, page: HostPages) -> bool:
-        """Stores a page from memory outside the pool, and returns whether it is stored."""
         if not self._writes:
             return True
         return bool(self._pages_moved("save", page, [key], np.zeros(1, np.int64), 0)[0])

@@ -77,8 +77,8 @@ class _Observer:
     def _complete(self, manager: Any, complete: Callable[[], Any]) -> Any:
         response = complete()
         if manager._session is None:
-            # If the engine has computed nothing since its last flush, flush again. That drops only
-            # the pages that were prefetched for the old weights meanwhile.
+            # If the engine has computed nothing since its last flush, flush again. Its cache then
+            # has only pages that were prefetched for the old weights, which must be dropped.
             if manager.scheduler.forward_ct == self._forwards_at_flush:
                 manager.flush_cache(empty_cache=False)
             if self.shares:
@@ -94,7 +94,7 @@ def watch_updates(settings: SglangSettings) -> WeightTracker:
     first call, and neither `weights` nor `weights_id` is set."""
     global _observer
     if _observer is None:
-        # Only a server has imported the scheduler, which needs a GPU's libraries.
+        # Do not import the scheduler, which needs GPU libraries. A server has imported it already.
         kind = getattr(sys.modules.get("sglang.srt.managers.scheduler"), "Scheduler", None)
         running = kind is not None and hasattr(caller_of(kind), "weight_updater")
         if running and settings.weights is None and settings.weights_id is None:

@@ -175,8 +175,9 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
-        """Returns the layout that NixlConnector and vLLM's own offloading also require. A layout
-        with blocks outermost cannot be split into the kernel blocks of FlashInfer and FlashMLA."""
+        """Returns the KV layout to use, which NixlConnector and vLLM's offloading require too. A
+        layout with blocks outermost cannot be split into FlashInfer's and FlashMLA's kernel
+        blocks."""
         if current_platform.is_cpu() or vllm_config.attention_config.hisparse_config is not None:
             return None
         try:
@@ -364,8 +365,9 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._worker.restore()
 
     def get_handshake_metadata(self) -> HoldfastShards | None:
-        """Returns this worker's KV shards, or None under a MultiConnector. That forwards only one
-        handshake, which NixlConnector needs, so the scheduler side queries the workers instead."""
+        """Returns this worker's KV shards, or None under a MultiConnector. A MultiConnector
+        forwards only one handshake, which NixlConnector needs, so the scheduler side asks the
+        workers by RPC."""
         return None if self._nested else self._shards
 
     @_timed
@@ -411,7 +413,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return None, self.get_transfer_results(finished_req_ids).finished_recving or None
 
     def get_block_ids_with_load_errors(self) -> set[int]:
-        """Returns the blocks that failed to load, unless whole requests are reported instead."""
+        """Returns the blocks that failed to load. Unless the model has only full attention, it
+        returns none, and `get_transfer_results` reports whole requests as failed."""
         return self._received.invalid_blocks if self._keeps_valid_prefix else set()
 
     @property

@@ -31,9 +31,9 @@ class VllmSettings(CheckpointSettings):
     retain_s_max: RetainSeconds = RETAIN_S_MAX
     """The longest retention that a request gets, in seconds; 0 retains nothing."""
     store_tp_size: Annotated[int, Field(ge=1, le=1024)] | None = None
-    """Blocks are stored as an engine of this tensor-parallel size stores them, so that both share
-    them. It must be a multiple of this engine's size, which is the default.
-    """
+    """The tensor-parallel size whose layout is used for stored blocks, so that this engine shares
+    them with engines of that size. It must be a multiple of this engine's size, which is the
+    default."""
     save_bytes_max: Annotated[int, Field(ge=1 << 20, le=1 << 50)] = 1 << 30
     """The most bytes that all workers together are saving at a time. Further blocks wait."""
     staging_bytes: Annotated[int, Field(ge=2 << 20, le=1 << 40)] = 512 << 20

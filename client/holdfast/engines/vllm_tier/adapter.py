@@ -170,7 +170,7 @@ class HoldfastTier(SecondaryTierManager):
     def build_metric_definitions(
         cls, extra_config: dict[str, Any]
     ) -> dict[str, OffloadingMetricMetadata]:
-        """Returns the counter increments since the last call, or None if there are none."""
+        """Returns the definitions of the tier's metrics."""
         return {
             _BLOCKS: OffloadingCounterMetadata(
                 documentation="Blocks looked up, saved and loaded in Holdfast, by outcome.",
@@ -183,6 +183,7 @@ class HoldfastTier(SecondaryTierManager):
         }
 
     def get_stats(self) -> OffloadingConnectorStats | None:
+        """Returns the counter increments since the last call, or None if there are none."""
         stats = OffloadingConnectorStats()
         for name, amount in self._counters.take_increments().items():
             operation, _, outcome = name.partition("_")

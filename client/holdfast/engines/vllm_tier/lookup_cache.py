@@ -27,8 +27,8 @@ class _Known:
 
 
 class LookupCache:
-    """Caches lookup results. A result stays valid for all requests that arrived before the lookup,
-    so that none waits twice for a key, and for those that arrive up to `life_s` later."""
+    """Caches lookup results. A result is valid for requests that arrive up to `life_s` after the
+    lookup. For requests that arrived before the lookup it never expires, so none waits twice."""
 
     def __init__(self, keys_max: int, life_s: float, clock: Callable[[], float]) -> None:
         self._keys_max = keys_max

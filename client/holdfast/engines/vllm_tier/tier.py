@@ -69,7 +69,8 @@ class Tier:
         """Whether the engine has computed nothing since all of its caches were empty."""
         self._wants_digest = False
         """Whether no KV of earlier weights is left, so the weights' digest can replace the random
-        key salt. The next request computes it, because until then the engine may be asleep."""
+        key salt. The next request computes the digest, because until then the engine may be
+        asleep."""
         self._lookup_cache = self._empty_lookup_cache()
         self._asked: list[tuple[list[bytes], PartCalls]] = []
         self._awaited: dict[str, list[bytes]] = {}
@@ -147,8 +148,9 @@ class Tier:
         self._asked = still
 
     def _prefetch_hits(self) -> None:
-        """Prefetches the leading hits that waiting requests will see in the next step. It covers
-        only the first group, of full attention, as the engine needs few blocks of the others."""
+        """Prefetches the leading hits that waiting requests will see in the next step. It does so
+        only for the first group, which has full attention. The engine needs few of the others'
+        blocks."""
         awaited, self._awaited = self._awaited, {}
         for keys in awaited.values():
             group = keys[0][-_GROUP_BYTES:]
@@ -187,9 +189,9 @@ class Tier:
         """Starts storing rows, which must not change until the job has ended.
 
         `groups` and `positions` give each key's KV group and position in the prefix. Blocks beyond
-        the byte limit are dropped from the tail, and so are the request's later blocks after any
-        missing one. `preceding` returns the keys before these, which the request's first save
-        touches so that they are not evicted first.
+        the byte limit are dropped from the tail. Once a block is missing, the request's later
+        blocks are dropped too. `preceding` returns the keys before these. The request's first save
+        touches them, so that they are not evicted first.
         """
         self._use()
         if request not in self._prefixes:
@@ -310,7 +312,6 @@ class Tier:
         return [handle.get(*part) for part in self._parts(piece)]
 
     def _parts(self, piece: Piece) -> Iterator[tuple[PackedKeys, Segments]]:
-        """Returns the keys and the segments of each part of the piece's rows."""
         names = self._rows.names(piece.keys, self._generation)
         return zip(names, self._rows.segments(piece.rows), strict=True)
 

@@ -103,7 +103,7 @@ class DeviceMemory:
         Region.close_all(self.regions)
 
     def _segments(self, blocks: Blocks) -> list[Segments]:
-        # Regions check only their own bounds, and too high a block id could reach another layer.
+        # Check the ids here. An id that is too high could address another layer in the same region.
         assert all(0 <= number < self._blocks for number in blocks.ids)
         stream = self._stream()
         return [

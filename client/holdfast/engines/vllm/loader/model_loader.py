@@ -37,7 +37,7 @@ _BAR_FORMAT = "{desc}: {percentage:3.0f}% | {n_fmt}B/{total_fmt}B [{elapsed}, {r
 
 
 def resolve(model_config: Any, url: str) -> None:
-    """Points a ModelConfig at the present version of a model, and at a copy of its small files."""
+    """Points a ModelConfig at the current version of a model, and at a copy of its small files."""
     with holdfast.connect() as cluster, _open(cluster, url) as stored:
         stored.check_complete()
         model_config.model = str(stored.local_copy(_cache_root()))
@@ -149,7 +149,7 @@ def _closing(weights: Weights, stack: ExitStack) -> Weights:
 
 
 def _check_workers_agree(vllm_config: Any) -> None:
-    """Raises if the hosts of a multi-node engine, which resolve URLs separately, disagree."""
+    """Raises if the hosts of a multi-node engine have resolved a URL to different versions."""
     if vllm_config.parallel_config.enable_elastic_ep:
         return  # A worker that joins later would wait forever for the broadcast.
     draft = getattr(vllm_config.speculative_config, "draft_model_config", None)

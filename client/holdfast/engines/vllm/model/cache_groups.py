@@ -40,8 +40,8 @@ _FIELDS = """
     state_alignment state_content_bytes tokens_per_state topk_buffer_width tp_replicated
     unprojected_specs
 """
-"""The fields of groups, specs and managers' parameters that may have any value. All others, such as
-`non_causal`, must have their default."""
+"""The fields that may have any value in a group, a spec or a manager's parameters. All other
+fields, such as `non_causal`, must have their default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +54,11 @@ class CacheGroup:
     """The names of vLLM's spec or manager classes, for error messages."""
     block_tokens: int
     window: int | None
-    """The size in tokens of the attention chunk, or of the window plus a drafter's extra."""
+    """The tokens in an attention chunk, or in the window plus those that a drafter also keeps."""
     dcp_sharded: bool
     """Whether decode context parallelism spreads a block's tokens over ranks."""
     is_cached: bool
-    """Whether vLLM's own prefix cache covers the group. It does not cover a compressor's ring
+    """Whether vLLM's own prefix cache stores the group. It does not store a compressor's ring
     buffer, which is empty at the end of any hit, or windows that are recomputed after every hit."""
     aligned_states: bool
     """Whether recurrent states are kept at the ends of blocks."""
@@ -82,7 +82,7 @@ def holds_plain_numbers(spec: Any) -> bool:
 
 
 def check_group(number: int, group: Any) -> None:
-    """Raises Unsupported, naming it, for an unknown spec, field or hit policy."""
+    """Raises Unsupported if a group has an unknown spec, field or hit policy."""
     specs = _specs(group)
     for name in sorted({type(spec).__name__ for spec in specs} - _SPECS):
         raise _unknown_kind(name, number)

@@ -37,7 +37,7 @@ def distinct_ranks(spec: Any, size: int, replicas: int = 1) -> int:
 
 
 def slices_of(spec: Any, ranks: int, store_size: int) -> int:
-    """Returns how many slices of a rank's heads match the KV shards of `store_size` ranks."""
+    """Returns into how many slices a rank's heads are cut to match `store_size` ranks' shards."""
     if not hasattr(spec, "num_kv_heads") or spec.max_tp_shards is not None:
         return 1
     return math.gcd(spec.num_kv_heads * ranks, store_size) // ranks

@@ -19,7 +19,8 @@ _ADAPTERS_MAX = 16_384
 
 class LoadedAdapters:
     """Remembers each adapter path's digest. A path that has held two different adapters is never
-    trusted again, because vLLM's prefix cache keys by name and path, and mixes their blocks."""
+    trusted again. vLLM's prefix cache identifies adapters by name and path, so it mixes their
+    blocks."""
 
     def __init__(self) -> None:
         self._known: LruCache[str, tuple[bytes | None, Stamp | None]] = LruCache(_PATHS_MAX)
@@ -55,9 +56,9 @@ class LoadedAdapters:
 class AdapterPins:
     """Keeps a LoRA adapter in a worker's memory for the requests whose KV was loaded for it.
 
-    vLLM reads an adapter in the first step that needs it, and again after evicting it. Both can
-    come after a load, and the files may have been overwritten by then. vLLM knows an adapter by its
-    number alone; block hashes know it by name and path.
+    vLLM reads an adapter in the first step that needs it, and again after evicting it. Both reads
+    can come after the KV was loaded, when the files may have been overwritten. vLLM knows an
+    adapter by its number alone; block hashes know it by name and path.
 
     `Any` stands for vLLM's LoRARequest, LoRAModel and WorkerLoRAManager.
     """

@@ -14,8 +14,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 
 _REQUESTS_MAX = 4_096
 _PATHS_MAX = 4_096
-"""The most adapter paths to remember. Forgetting one is safe: an engine keeps fewer adapters, so it
-will also read that adapter's files again."""
+"""The most adapter paths to remember. Forgetting one is safe: an engine keeps fewer adapters than
+this, so it has evicted that adapter too, and will read its files again."""
 
 Stamp = tuple[tuple[str, int, int, int], ...]
 """The name, size, inode and ctime of each file."""

@@ -17,8 +17,8 @@ def models_of(worker: Any) -> list[Any]:
 
 
 def models_digest(worker: Any) -> bytes:
-    """As `worker_digest`, but it also covers the drafter. Blocks hold its KV too, and its weights
-    can be updated apart from the target's."""
+    """As `worker_digest`, but includes the drafter. Blocks contain the drafter's KV too, and its
+    weights can be updated separately from the target's."""
     digest = worker_digest(worker)
     for drafter in models_of(worker)[1:]:
         digest = hashlib.sha256(digest + model_digest(drafter).encode()).digest()
@@ -40,8 +40,8 @@ def engine_digest(engine: Any) -> bytes:
 
 
 def _digest_or_reason(worker: Any) -> bytes | str:
-    """Returns a worker's digest, or its error as text. After an exception, vLLM would leave the
-    other workers' responses unread."""
+    """Returns a worker's digest, or its error as text. It must not raise, because vLLM would then
+    leave the other workers' responses unread."""
     try:
         return models_digest(worker)
     except Exception as error:

@@ -53,8 +53,8 @@ class AnnouncedBlocks:
         """The announced blocks, in the order of their next checks."""
         self._children: Counter[BlockName] = Counter()
         self._leaves: OrderedDict[BlockName, None] = OrderedDict()
-        """The blocks without a child, oldest first. A full record withdraws these first, because a
-        router cannot match a prefix past a missing block."""
+        """The blocks without a child, oldest first. These are withdrawn first at the size limit,
+        because a router cannot match a prefix past a missing block."""
         self._checks: list[tuple[list[_Block], list[PendingCall]]] = []
         """The checks in flight: for each KV group, its blocks and one lookup for each KV shard."""
         self._next_batch_at = 0.0

@@ -11,7 +11,7 @@ _SAMPLE_WEIGHT = 0.3
 _PREFILL_TOKENS_MIN = 64
 """Requests that compute fewer tokens in a step are too short to measure the prefill speed."""
 _RESAMPLE_EVERY = 16
-"""When this many hits in a row are declined, the last is loaded anyway to measure loads again."""
+"""After this many declined hits in a row, the last is loaded anyway to measure the load speed."""
 _STEPS_MAX = 64
 
 

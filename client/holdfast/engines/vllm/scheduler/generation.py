@@ -18,7 +18,8 @@ class Generation:
 
     After a change of weights, the salt is a random nonce, so no other engine shares its blocks.
     Later it becomes a digest of the weights, which is equal on all replicas. The switch waits until
-    the prefix cache has no blocks of earlier weights, or those would be saved under the new salt.
+    the prefix cache has no blocks of earlier weights, which would otherwise be saved under the new
+    salt.
     """
 
     def __init__(
@@ -57,9 +58,9 @@ class Generation:
         self._wanted = self._shares and self._private
 
     def delays(self, step: int) -> bool:
-        """Returns whether a request must wait for the workers' digests, and asks for them in
-        `step`. They are not asked for earlier, because an idle engine may be asleep, without
-        weights."""
+        """Returns whether a request must wait for the workers' digests, and schedules their
+        computation for `step`. That waits for a request, because an idle engine may be asleep and
+        have no weights in memory."""
         if self._wanted and self._asked is None:
             self._asked, self._answers = (step, self._clock() + _DIGEST_S), []
         if self._asked is not None and self._clock() >= self._asked[1]:

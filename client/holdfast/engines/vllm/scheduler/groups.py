@@ -54,8 +54,9 @@ def stored_groups(groups: Sequence[KvGroup]) -> tuple[KvGroup, ...]:
 
 
 def is_plain(groups: Sequence[KvGroup]) -> bool:
-    """Returns whether the only group is one of full attention. Only then can the engine keep the
-    good start of a failed load. With other kinds, it may not have allocated those blocks."""
+    """Returns whether there is only one group, and it has full attention. Only then can the engine
+    keep the blocks before the first failure of a load. With other kinds of groups, it may not have
+    allocated those blocks."""
     return [group.kind for group in groups] == ["full"]
 
 

@@ -102,7 +102,6 @@ class Holds:
 
     @property
     def busy(self) -> bool:
-        """Whether any save is in flight or waits to be sent."""
         return bool(self._held)
 
     @property
@@ -146,7 +145,7 @@ class Holds:
     def hold(self, record: Record, parts: Sequence[tuple[Blocks, int]]) -> None:
         """Holds a request's blocks, and queues them as saves small enough to run concurrently.
 
-        Each of `parts` is a run of blocks, with the size of one block.
+        Each of `parts` is a pair: a run of blocks, and the bytes per block.
         """
         piece_bytes = self._bytes_max // _SAVES_AT_ONCE
         piece: list[Blocks] = []
@@ -208,7 +207,7 @@ class Holds:
         return given_up
 
     def heard(self, number: int, saved: Saved) -> tuple[Record, Save, Saved] | None:
-        """Merges workers' results. Once all have reported, frees and returns the save."""
+        """Merges workers' results. After the last one, frees the blocks and returns the save."""
         held = self._held.get(number)
         if held is None:
             return None

@@ -72,8 +72,8 @@ class SchedulerSide:
         # would still store KV that was computed from its bad blocks.
         self._asynchronous = settings.load == "async" or not is_plain(groups) or workers > 1
         # A step must compute at least one token, so a hit may have to leave out the last token.
-        # After an asynchronous load, vLLM leaves it out itself, but it has by then allocated blocks
-        # for the token after it. Those blocks suffice only if all groups have full attention.
+        # After an asynchronous load, vLLM does that itself. But by then it has allocated the blocks
+        # that the following token needs, and those suffice only if all groups have full attention.
         self._last_token_is_left = not self._asynchronous or any(
             group.kind != "full" for group in groups
         )
@@ -331,9 +331,9 @@ class SchedulerSide:
             record.lookup = record.offered = None
 
     def _poisoned(self) -> None:
-        """Starts a new epoch after a forward pass ran on blocks that failed to load. Unsent saves
-        are dropped, because they may hold its bad output and workers would store them in the new
-        epoch."""
+        """Starts a new `Step.epoch` after a forward pass ran on blocks that failed to load. Unsent
+        saves may contain that pass's bad output. They are dropped, because workers would accept
+        them in the new epoch."""
         self._epoch += 1
         if dropped := self._holds.drop_unsent():
             self._counters.add("save_blocks_dropped/after_failed_load", dropped)

@@ -15,8 +15,9 @@ from holdfast.engines.vllm.settings import VllmSettings
 
 
 class Sessions:
-    """Applies a request's hints once the saves planned before its end are done, because only stored
-    blocks can be retained. Those include other requests' saves of a shared prefix."""
+    """Applies a request's hints after its saves are done, because only stored blocks can be
+    retained. It waits for all saves planned before the request's end, since another request may be
+    saving a shared prefix."""
 
     def __init__(
         self,
@@ -44,7 +45,7 @@ class Sessions:
         return self._reader.read(envelope, session, self._session_s if record.stores else 0)
 
     def finished(self, hints: Hints, blocks: Mapping[int, Sequence[bytes]]) -> None:
-        """Queues a finished request's hints behind its saves. `blocks` has its keys by KV group."""
+        """Queues a finished request's hints until its saves end. `blocks` has its keys by group."""
         self._waiting.append((self._holds.planned, hints, blocks))
         self.advance()
 

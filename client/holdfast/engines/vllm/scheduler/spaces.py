@@ -15,7 +15,7 @@ from holdfast.engines.vllm.model.heads import KvShard
 from holdfast.engines.vllm.step import SpaceNames
 
 _GATHERED_SOON_S = 2.0
-"""How long after startup requests wait for the fingerprint, which can take minutes to compute."""
+"""Requests wait for the fingerprint only this long after startup, because it can take minutes."""
 
 
 class Spaces:
@@ -72,7 +72,7 @@ class Spaces:
         return sum(shard.block_bytes for shard in self._shards.values() if shard.group == group)
 
     def take_untold(self) -> SpaceNames | None:
-        """Returns the spaces that the workers must open. Every later call returns None."""
+        """Returns the spaces that the workers must open, once. Otherwise it returns None."""
         with self._lock:
             untold, self._untold = self._untold, None
             return untold

@@ -1,7 +1,8 @@
 """Splits a KV shard's blocks into parts that fill a data node's arena.
 
 An arena extent of 16 MiB holds blocks of one size, so a block of 8.25 MiB leaves half of it empty
-and one above 16 MiB does not fit. Seven parts always fit, and fill at least 87 % of an extent.
+and one above 16 MiB does not fit. Parts are so small that at least seven fit, and they fill at
+least 87 % of an extent.
 
 The parts of one block may come from different engines, whose KV differs by rounding. A cut must
 therefore never separate values from their scales. All blocks of a space have one size, so parts of

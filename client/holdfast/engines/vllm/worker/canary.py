@@ -76,7 +76,7 @@ def write_pattern(
 def _write_indexer(
     layer: Any, cache: torch.Tensor, slots: torch.Tensor, dtype: torch.dtype
 ) -> None:
-    """The cache of DeepSeek V3.2's sparse-attention indexer has no attention backend to write it.
+    """Writes the pattern to the cache of DeepSeek V3.2's indexer, which has no attention backend.
     Its `head_dim` counts the bytes of a token: fp8 values, and a float32 scale for each group."""
     from vllm import _custom_ops
 

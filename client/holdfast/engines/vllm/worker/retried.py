@@ -98,7 +98,7 @@ class Retried:
         return False
 
     def outcome(self) -> Outcome:
-        """Waits for the present try, and returns what all tries have stored."""
+        """Waits for the current try, and returns what all tries have stored."""
         last = self._moving.outcome()
         good = np.concatenate([np.ones(self._stored, dtype=np.bool_), last.good])
         return Outcome(good, last.reasons, last.seconds)

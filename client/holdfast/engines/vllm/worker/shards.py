@@ -103,7 +103,7 @@ def open_shards(
 def _by_heads(
     specs: Mapping[str, Any], caches: LayerCaches, size: int, rank: Rank
 ) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Groups the worker's layers by number of heads. Yields `distinct_ranks` and specs of each."""
+    """Groups the worker's layers by head count. Yields each group's `distinct_ranks` and specs."""
     found: dict[tuple[int, int], dict[str, Any]] = {}
     for layer, spec in specs.items():
         if layer in caches:

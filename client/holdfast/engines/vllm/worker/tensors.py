@@ -111,7 +111,7 @@ class KvTensors:
         return HostMemory(regions, pages)
 
     def _runs(self, layer: str, heads: Heads) -> list[torch.Tensor]:
-        """The bytes of the canary's block in one layer, as views of the engine's memory."""
+        """Returns the bytes of the canary's block in one layer, as views of the engine's memory."""
         (page,) = self.pages([layer], heads)
         first = page.base + CANARY_BLOCK * page.stride
         begins = (first + run * page.run_stride for run in range(page.runs))

@@ -67,7 +67,6 @@ class WorkerSide:
         memory: KvMemory,
         shards: Sequence[KvShard],
     ) -> None:
-        """`shards` are this worker's KV shards of all groups."""
         self.adapters = LoadedAdapters()
         self.pins: AdapterPins | None = None
         """Keeps LoRA adapters in memory for loaded requests. None if the engine serves none."""
