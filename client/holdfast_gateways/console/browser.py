@@ -74,7 +74,8 @@ def session_cookie(exchange: Exchange, value: str) -> dict[str, str]:
 
 
 def _cookie_name(exchange: Exchange) -> str:
-    """Includes the port, because browsers share cookies between the consoles of one host."""
+    """Returns the session cookie's name. The name includes the port, because browsers share cookies
+    between all ports of a host."""
     try:
         port = urlsplit(f"//{exchange.headers.get('host', '')}").port
     except ValueError:

@@ -39,9 +39,9 @@ _PIECE_BYTES = 1 << 20
 _UPLOAD_HOURS_MAX = 4
 _CALLS_PER_OWNER_MAX = 32
 _LOGINS = "(logins)"
-"""Requests that have no session yet share the call slots of this owner name."""
+"""The owner name under which all requests without a session share one limit on concurrent calls."""
 _SIGN_ONS = "(sign-ons)"
-"""Sign-ons have their own call slots, so that a slow issuer cannot block logins with a key."""
+"""Sign-ons have a separate limit, so that a slow OIDC issuer cannot block logins with a key."""
 _WITHOUT_SESSION = ("POST login", "GET sign-on", "POST sign-on", "POST sign-on/finish")
 _DOWNLOAD = "/download/"
 _UPLOAD = "POST file/upload"
@@ -247,7 +247,8 @@ def _refusal(exchange: Exchange, operation: str, session: Session | None) -> Hol
         return Unauthenticated("your session has ended: log in again")
     if operation == "download":
         return None
-    # Reads need the token too: a server on another port of this host also gets the cookie.
+    # Reads need the CSRF token too. The cookie is not enough, because the browser also sends it to
+    # servers on other ports of this host.
     token = exchange.headers.get(browser.CSRF_HEADER, "")
     if not hmac.compare_digest(token.encode(), session.csrf_token.encode()):
         return Unauthenticated("the request lacks its session's CSRF token: log in again")

@@ -35,7 +35,8 @@ class SessionLimits:
     life_s: float = 12 * 3600.0
     """A session ends this long after the login, even if it is in use."""
     per_owner_max: int = 64
-    """The most sessions of a tenant, or of all operators. Beyond it, the idlest one ends."""
+    """The most sessions of one owner: a tenant, or all operators together. Above this number, the
+    owner's least recently used session ends."""
     total_max: int = 4096
     """The most sessions in all. Above this number, the owner with the most sessions loses one."""
 
@@ -54,7 +55,7 @@ class Session:
     key: str = field(repr=False)
     admin: AdminClient | None = None
     access_key: dict[str, Any] | None = None
-    """The id and the limits of an access key."""
+    """The id and the restrictions of the access key, if the user logged in with one."""
     id: str = field(default_factory=_new_token, repr=False)
     csrf_token: str = field(default_factory=_new_token, repr=False)
     started_at_s: float = 0.0
@@ -87,7 +88,6 @@ class Sessions:
         self.end(oldest)
 
     def find(self, session_id: str) -> Session | None:
-        """Returns a session that has not ended, or None."""
         session = self._sessions.get(session_id)
         return None if session is None or self._has_expired(session) else session
 
@@ -112,7 +112,6 @@ class Sessions:
         return found[1]
 
     def end(self, session: Session) -> None:
-        """Ends a session, unless it has already ended."""
         with self._lock:
             was_open = self._sessions.pop(session.id, None) is not None
         if was_open and session.admin is not None:

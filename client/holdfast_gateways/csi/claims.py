@@ -97,7 +97,7 @@ class Claims:
         return pb.ExpandResponse(capacity_bytes=max(quota_bytes, wanted_bytes))
 
     def validate(self, request: pb.ValidateRequest) -> pb.ValidateResponse:
-        """Confirms the ways to mount a volume, or says why one is not possible."""
+        """Confirms that the requested volume capabilities are supported, or says why one is not."""
         require(volume_id=request.volume_id, volume_capabilities=request.volume_capabilities)
         open_volume(self._cluster, request.volume_id)
         try:

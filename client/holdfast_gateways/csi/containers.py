@@ -1,7 +1,7 @@
-"""Replaces a dead mount with a new one in the kubelet and in containers, which hold copies of it.
+"""Replaces the copies of a dead mount that the kubelet and containers have.
 
-A container has its own mount namespace, which no later mount on the node reaches. The kubelet also
-binds each `subPath` to a directory of its own, and starts no container while that bind is dead.
+Each container has its own mount namespace, so it does not see a new mount on the node. The kubelet
+also bind-mounts each `subPath` separately, and starts no container while that bind mount is dead.
 """
 
 from __future__ import annotations
@@ -71,9 +71,10 @@ def _namespace_of(process: str) -> str:
 def renewable_namespaces() -> dict[str, set[int]]:
     """Maps each mount's label to the mount namespaces in which its copy can be replaced safely.
 
-    A copy is safe to replace if no other mount lies inside it. The kernel detaches such inner
-    mounts when the outer one dies, so the container would then write to the wrong volume, or to
-    what it may only read. Call this while the mount works, and the inner mounts are still visible.
+    A copy is safe to replace if no other mount is nested in it. The kernel detaches nested mounts
+    when the outer mount dies. After a replacement, writes to their paths would reach the outer
+    volume, even where the nested mount was read-only. Call this function while the mount still
+    works, because nested mounts are visible only then.
     """
     own = _mounts(_SELF)
     present = {it.device: it.label for it in _topmost(own, own) if it.label}
@@ -92,7 +93,8 @@ def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
     own = _mounts(_SELF)
     here = [it for it in own if it.point == bytes(point.path)]
     live = {it.device for it in _topmost(here, own) if it.label == label}
-    # A container that has started while no volume was mounted has a copy of the guard.
+    # The guard is the empty file system beneath the volume's mount. A container that started while
+    # no volume was mounted has a copy of the guard.
     guards = {it.device for it in here if it.source == GUARD}
 
     def stale(mounts: list[_Mount]) -> list[_Mount]:
@@ -122,7 +124,7 @@ def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
 
 
 def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> None:
-    # After a lookup in a dead mount, the kernel lists the mount's root with this suffix.
+    # After a lookup in a dead mount, the kernel adds "//deleted" to its root in the mount table.
     path = mount.root.removesuffix(b"//deleted")
     try:
         with (
@@ -131,8 +133,8 @@ def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> N
             opened(os.open(process / "root", os.O_PATH)) as root,
             opened(linux.open_beneath(root, mount.point)) as target,
         ):
-            # Check the mount id, as the container may have renamed a parent since we read its
-            # table.
+            # Check that `target` is still the same mount. The container may have renamed a parent
+            # directory since its mount table was read.
             own_id = b"mnt_id:\t%b\n" % mount.id
             if is_detached or own_id in (_SELF / f"fdinfo/{target}").read_bytes():
                 linux.bind(source, target, namespace, mount.options.decode().split(","))

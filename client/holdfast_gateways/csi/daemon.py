@@ -83,9 +83,10 @@ def run_node(cluster: Cluster, driver: str, socket: Path, name: str, mounter: Pa
 def run_mounter(
     connection: Sequence[str], socket: Path, handover_s: float = 0.0, ready_file: Path | None = None
 ) -> None:
-    """Serves the node plugin. After a signal, a successor has `handover_s` to take the mounts over.
+    """Runs the mounter, which starts and stops mounts for the node plugin.
 
-    The remaining mounts then commit their changes and exit. See `Succession`.
+    After a signal, a new mounter has `handover_s` to take the mounts over. The remaining mounts
+    then commit their changes and exit. See `Succession`.
     """
     configure_logging()
     mounter = Mounter(connection, socket)

@@ -54,17 +54,19 @@ def open_beneath(directory: int, path: bytes) -> int:
 
 
 def bind(source: int, target: int, namespace: int, options: Iterable[str]) -> None:
-    """Mounts `source` at `target` in a mount namespace, with the restrictions among `options`.
+    """Mounts `source` at `target` in a mount namespace. Restrictions in `options` are applied.
 
-    An existing mount at `target` is replaced atomically. Before Linux 6.5 it is covered instead,
-    which fails if its root looks deleted. Later mounts inside the new one do not propagate back.
+    An existing mount at `target` is replaced atomically. Before Linux 6.5, the new mount is stacked
+    on top of it instead, which fails if the kernel considers the old mount's root deleted. Later
+    mounts inside the new one do not propagate back to `source`.
     """
     flags = _OPEN_TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC
     with opened(_system_call(_OPEN_TREE, source, b"", flags)) as copy:
         restrictions = sum(_RESTRICTIONS.get(option, 0) for option in options)
         attributes = struct.pack("QQQQ", restrictions, 0, _MS_PRIVATE, 0)
         _system_call(_MOUNT_SETATTR, copy, b"", _AT_EMPTY_PATH, attributes, len(attributes))
-        with ThreadPoolExecutor(1) as thread:  # The thread joins the namespace for good.
+        # Use a temporary thread, because `_attach` never leaves the namespace that it joins.
+        with ThreadPoolExecutor(1) as thread:
             thread.submit(_attach, copy, target, namespace).result()
 
 

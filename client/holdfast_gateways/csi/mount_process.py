@@ -28,7 +28,7 @@ _LINE_CHARACTERS_MAX, _ERROR_CHARACTERS_MAX, _ERROR_LINES_MAX = 1 << 20, 1000, 5
 
 
 class MountProcess:
-    """A mount process. It takes over any mount at its path, and its log joins the mounter's."""
+    """A mount process. It takes over any mount at its path, and logs through the mounter."""
 
     def __init__(self, request: pb.MountRequest, connection: Sequence[str], record: Record) -> None:
         self.info = request.mount

@@ -39,8 +39,8 @@ class Mounter:
         self._socket = socket
         self._in_flight, self._scans = InFlight(), containers.ScanSchedule()
         self._starting = Lock()
-        """Held while a process starts. `list` waits for it, because the node plugin revokes the
-        keys of mounts that are not listed."""
+        """Held while a process starts. `list` waits for this lock so that it does not omit the new
+        mount, whose key the node plugin would then revoke."""
         self._processes: dict[str, MountProcess] = {}
         self._recorded: dict[str, pb.MountInfo] = {}
         """By path: each mount that has worked, and that the kubelet has not asked to remove."""
@@ -56,8 +56,11 @@ class Mounter:
                 self._record(info.path).delete()
 
     def mount(self, request: pb.MountRequest) -> pb.Empty:
-        """Starts a mount and waits until it works. If an earlier mount at this path has failed and
-        the kubelet was not told yet, a request that is not a renewal then raises that failure."""
+        """Starts a mount and waits until it works.
+
+        If an earlier mount at this path has failed, the kubelet's next request raises DATA_LOSS
+        once, after the new mount has started. A renewal by the node plugin does not raise it.
+        """
         path = request.mount.path
         with self._in_flight.exclusive(path):
             if request.is_renewal and path not in self._recorded:
@@ -89,7 +92,7 @@ class Mounter:
                 point.detach_volume()
             elif not record.is_served():
                 self._note_loss(path, _DIED_IN_HANDOVER)
-            if is_new:  # An older guard stays, because a running pod needs it.
+            if is_new:  # A guard that existed before this call stays: a running pod needs it.
                 point.remove()
                 record.delete()
             raise
@@ -200,7 +203,8 @@ class Mounter:
         """Ends a mount's process and detaches the mount. Returns why it failed, or ""."""
         failure = ""
         if process := self._processes.get(path):
-            process.child.terminate()  # Another container may still have a copy of its mount.
+            # The process may still run, because a container can have a copy of its mount.
+            process.child.terminate()
             failure = process.wait_for_exit(_EXIT_S)
             del self._processes[path]
         is_dead = MountPoint(path).detach_volume()

@@ -26,7 +26,7 @@ class Names:
     """ "claim" or "snapshot"."""
 
     def of(self, requested: str) -> str:
-        """Returns the volume's name for the one that Kubernetes has chosen."""
+        """Returns the volume name for `requested`, the name that Kubernetes has chosen."""
         stem = requested if _STEM.fullmatch(requested) else digest(requested, 40)
         return f"{stem}-{digest(f'{self.driver}/{self.kind}/{stem}', 12)}"
 

@@ -97,7 +97,7 @@ class Node:
                 self.revoke_unused_keys(mount.path)
 
     def renew_due(self) -> None:
-        """Asks the mounter to replace the mounts that have died, and take over its predecessor's.
+        """Asks the mounter to replace dead mounts, and to take over those of an earlier mounter.
 
         Each of these mounts needs a new key, which only this process can issue.
         """
@@ -117,13 +117,13 @@ class Node:
         request.path = _checked_path(request.path)
         with self._in_flight.exclusive(request.path, _RENEWAL_S):
             _call(self._mounter.Unmount, request, _CHANGE_S)
-            # An error would keep the pod from ending. The periodic job tries again.
+            # Ignore errors, which would keep the pod from ending. A periodic job retries.
             with suppress(HoldfastError, StatusError):
                 self.revoke_unused_keys(request.path)
         return pb.Empty()
 
     def stats(self, request: pb.PublishedVolume) -> pb.VolumeStats:
-        """Returns the usage. It asks the cluster, because a call on a mount has no deadline."""
+        """Returns a volume's usage. It asks the cluster, because `statfs` on a mount can hang."""
         require(volume_id=request.volume_id, volume_path=request.path)
         mount = {it.path: it for it in self._list().mounts}.get(os.path.normpath(request.path))
         if mount is None or mount.volume_id != request.volume_id:

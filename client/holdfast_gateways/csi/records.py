@@ -32,7 +32,7 @@ class Record:
 
     def __init__(self, socket: Path, path: str) -> None:
         self.label = digest(path, 16)
-        """Marks the mounts at this path, and their copies, in the kernel's tables."""
+        """Identifies the mounts at this path, and their copies, in the kernel's mount tables."""
         self._file = _folder(socket) / f"{self.label}.mount"
         self.handover_socket = self._file.with_suffix(".sock")
         self._renewable = self._file.with_suffix(".renewable")
@@ -65,7 +65,7 @@ class Record:
             self._renewable.write_text(" ".join(map(str, namespaces)))
 
     def take_loss(self) -> str:
-        """Removes the mark of a loss and returns its reason, or "" if there is no mark."""
+        """Removes `loss_mark` and returns the reason for the loss, or "" if there is no mark."""
         with suppress(FileNotFoundError):
             reason = self.loss_mark.read_text(errors="replace") or _STOPPED
             self.loss_mark.unlink()
@@ -73,6 +73,6 @@ class Record:
         return ""
 
     def delete(self) -> None:
-        """Deletes the record's files, except for the mark of a loss."""
+        """Deletes the record's files, except for `loss_mark`."""
         for file in (self._file, self.handover_socket, self._renewable):
             file.unlink(missing_ok=True)

@@ -49,7 +49,8 @@ class InFlight:
 
     @contextmanager
     def exclusive(self, name: str, wait_s: float = 0.0) -> Iterator[None]:
-        """Reserves `name`. If it stays busy for `wait_s`, aborts the call. Kubernetes retries."""
+        """Reserves `name` for one call. Raises ABORTED if another call still has it after `wait_s`.
+        Kubernetes retries aborted calls."""
         with self._lock:
             if not self._lock.wait_for(lambda: name not in self._names, wait_s):
                 raise StatusError(grpc.StatusCode.ABORTED, f"another call is working on {name}")
@@ -85,7 +86,8 @@ def identity_methods(driver: str) -> Methods:
 
 
 def lock_socket(socket: Path) -> int:
-    """Returns a descriptor that reserves the path, because gRPC would replace a live socket."""
+    """Locks a socket's path, and returns the lock's descriptor. Without the lock, gRPC would
+    replace a socket that another process still serves."""
     descriptor = os.open(f"{socket}.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,7 +1,7 @@
 """The controller's methods for VolumeSnapshots.
 
-A VolumeSnapshot must outlive its claim, and a volume's own snapshots do not. Each one is therefore
-the snapshot of a clone that exists only to hold it.
+A VolumeSnapshot must outlive its claim, but a volume's own snapshots are deleted with the volume.
+So for each VolumeSnapshot, the driver clones the volume and takes a snapshot of the clone.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ class Snapshots:
         try:
             return open_volume(self._cluster, source).clone(name)
         except (QuotaExceeded, StorageFull) as error:
-            # After RESOURCE_EXHAUSTED, the sidecar assumes that the snapshot may still appear,
-            # and does not let anyone delete the VolumeSnapshot.
+            # Do not return RESOURCE_EXHAUSTED. The sidecar would assume that the snapshot may still
+            # appear, and would not let anyone delete the VolumeSnapshot.
             raise FailedPrecondition(error.message) from None
 
     def delete(self, request: pb.Reference) -> pb.Empty:

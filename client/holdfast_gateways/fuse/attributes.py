@@ -33,7 +33,8 @@ _SIZE = 6
 
 
 class Attributes:
-    """The attribute operations. Results are exact under a subtree lease, or up to 1.5 s old."""
+    """The attribute operations. Results are current under a subtree lease, and otherwise up to 1.5
+    s old."""
 
     OPERATIONS = "getattr setattr readlink statfs getxattr listxattr setxattr removexattr"
 
@@ -43,7 +44,7 @@ class Attributes:
         self._is_snapshot = mount.volume.is_snapshot
 
     def reply(self, node: Node, name_s: float = 0.0) -> EntryReply:
-        """Returns the node's attributes for the kernel, which may keep its name for `name_s`."""
+        """Returns the node's attributes. The kernel may cache the node's name for `name_s`."""
         stat = self._stat(node)
         node.kernel_size = stat[_SIZE]
         if name_s == LASTING_S and node.entry.is_dir and not self._is_snapshot:
@@ -117,7 +118,9 @@ class Attributes:
         try:
             mount.tree.record(node, mount.calls.on(mount.posix.stat, node), since_s)
         except OSError:
-            if mount.name_cache_s:  # The kernel may have used an outdated cached name.
+            # With a name cache, the kernel may have reached this node by an outdated name. The
+            # error makes it look the name up again.
+            if mount.name_cache_s:
                 raise
 
     def setattr(
@@ -151,7 +154,8 @@ class Attributes:
             if size is not None:
                 self._files.truncate(file, size)
             file.set_attributes(attributes)
-            if self._files.find(node) is not file:  # Its last handle has just been released.
+            # The file's last handle was just released, so no later commit will store the change.
+            if self._files.find(node) is not file:
                 file.commit()
         else:
             self._store(node, **attributes)
@@ -186,7 +190,7 @@ class Attributes:
             node.check_version()
 
     def readlink(self, _: FuseRequest, node: Node) -> bytes:
-        """Returns a link's target. If the link was replaced since its lookup, the old target."""
+        """Returns a symlink's target, or the old target if it was replaced since its lookup."""
         mount = self._mount
         try:
             entry = mount.calls.on(mount.posix.stat, node)
@@ -207,7 +211,6 @@ class Attributes:
     # ------------------------------------------------------------------------ extended attributes
 
     def getxattr(self, _: FuseRequest, node: Node, name: bytes, size: int) -> bytes | int:
-        """Returns an extended attribute's value, or its length if `size` is 0."""
         if name == _FLUSH_XATTR:
             self._mount.posix.flush()
             self._mount.losses.report()
@@ -218,7 +221,6 @@ class Attributes:
         return _fitted(value, size)
 
     def listxattr(self, request: FuseRequest, node: Node, size: int) -> bytes | int:
-        """Returns the extended attributes' names, or their total length if `size` is 0."""
         self._refresh(node)
         shown = _XATTR_PREFIXES[:1] if request.uid else _XATTR_PREFIXES
         names = sorted(name.encode() for name in node.entry.xattrs)

@@ -85,7 +85,7 @@ class Calls:
             running = self._removals.copy()
             self._settled.wait_for(lambda: running.isdisjoint(self._removals), _SETTLE_S)
         tree, since_s = self._tree, monotonic()
-        if tree.prefix:  # The root is whichever directory now has the mounted path.
+        if tree.prefix:  # Another directory may now have the mounted path. It becomes the root.
             with suppress(NotFound):
                 tree.replace_root(self._posix.stat(FileRef(tree.prefix)), since_s)
         for target in targets:

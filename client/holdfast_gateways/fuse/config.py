@@ -26,7 +26,7 @@ class MountConfig:
     name_cache_s: float = 0.0
     ownership: Ownership = field(default_factory=Ownership)
     replaces: bool = False
-    """Whether this process takes over an existing mount at `mount_point` from its process."""
+    """Whether this process takes over an existing mount at `mount_point`."""
     handover_socket: Path | None = None
     """The path of a Unix socket through which a successor in another network namespace connects."""
     label: str = ""

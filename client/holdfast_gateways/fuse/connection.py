@@ -16,14 +16,14 @@ from holdfast_native import FuseSession
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """The session of a mount, whether this process has made it or has taken it over."""
+    """A mount's FUSE session, which this process has either started or taken over."""
 
     session: FuseSession
     mounted: mount_points.Mounted
     requested_flags: int
     """The capabilities that the mount's first process has asked the kernel for."""
     covered_directory: int | None
-    """The descriptor from `mount_points.hold`."""
+    """The locked descriptor of the directory beneath the mount. See `mount_points.hold`."""
     listener: socket.socket | None
     """The socket to which a successor connects."""
 
@@ -31,7 +31,8 @@ class Connection:
         """Detaches the mount, unless another process already has."""
         with contextlib.suppress(OSError, HoldfastError):
             self.session.unmount()
-            # Check the connection last: once it has ended, a new mount can reuse its device number.
+            # Check the connection after the mount table. Once the connection has ended, the mount
+            # in the table may be a new one that reuses the device number.
             if mount_points.find(self.mounted.path) == self.mounted and not self._has_ended():
                 mount_points.detach(self.mounted)
 

@@ -141,7 +141,7 @@ def _open(volume: Volume, config: MountConfig) -> tuple[MountedVolume, pb.Terms]
     read_only = config.read_only or volume.is_snapshot or not _may_write(volume, config.prefix)
     if root.is_implicit and not read_only:
         with contextlib.suppress(StorageFull, QuotaExceeded, PermissionDenied):
-            # An explicit directory stays when its last object is deleted.
+            # Make the root explicit, so that it stays when its last object is deleted.
             volume.mkdir(config.prefix, exist_ok=True)
     mount = MountedVolume(
         volume,
@@ -197,7 +197,8 @@ def _may_write(volume: Volume, prefix: str) -> bool:
 
 
 def _ignore_signals() -> None:
-    """Ignores stop signals, so that a late attempt to cancel a handover cannot end the mount."""
+    """Ignores stop signals. A signal that was meant to cancel a handover may arrive after the
+    handover, and must not end the mount."""
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         if number == signal.SIGTERM or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: None)

@@ -156,7 +156,8 @@ class FileSystem:
             raise Unavailable(f"changes are lost ({error.strerror}): the log names them") from None
 
     def settle(self) -> None:
-        """Commits while requests continue, and takes no new subtree leases until `resume`."""
+        """Commits the open files and releases the subtree leases, while requests continue. The
+        mount takes no new leases until `resume`."""
         self._files.settle_all()
         self._mount.posix.close()
 
@@ -177,7 +178,7 @@ class FileSystem:
         self._locks.resume()
 
     def save(self, state: pb.MountState, descriptors: list[int]) -> None:
-        """Commits, and describes a paused mount for a successor."""
+        """Commits the open files of a paused mount, and saves the mount's state for a successor."""
         self._files.save(state, descriptors)  # Save files first: their commits change other state.
         save_tree(self._tree, state)
         self._listings.save(state)

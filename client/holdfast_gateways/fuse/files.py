@@ -34,8 +34,9 @@ class _Handle:
     file: OpenFile
     is_writer: bool
     is_direct: bool
-    """Whether the handle bypasses the page cache. The cache would split an append at page
-    boundaries, and keep it at an offset where another mount's append may end up instead."""
+    """Whether the handle bypasses the page cache, as appending handles do. The cache would split an
+    append at page boundaries. It would also keep the data at the wrong offset if another mount
+    appended first."""
     generation: int
     """The generation of the file's content when the handle was opened."""
     failures: int
@@ -82,13 +83,15 @@ class Files:
         except OSError:
             mount.pins.note_replaced(node)
             pinned, since_s = mount.pins.take(node)
-            if pinned is None and not node.is_deleted:  # Deleted files can reopen via /proc.
+            # A deleted file that is still open can be opened again through /proc.
+            if pinned is None and not node.is_deleted:
                 raise
         is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
         writable = mount.volume.permitted_prefixes("write") if is_writer else ("",)
         if pinned is not None and not pinned.info.path.startswith(writable):
             pinned.close()
-            raise failure(errno.EACCES)  # The cluster itself would refuse only at the close.
+            # Check now, because the cluster would refuse the write only when the file is closed.
+            raise failure(errno.EACCES)
         opened = self.add_handle(node, pinned, since_s, flags)
         if clears_set_ids:
             self._files[node].clear_set_ids()
@@ -120,8 +123,8 @@ class Files:
         return number, protocol.FOPEN_KEEP_CACHE * is_cached | protocol.FOPEN_DIRECT_IO * is_direct
 
     def _handle(self, number: int) -> _Handle:
-        """Returns a handle, and records that the kernel has dropped the pages from before its open.
-        The kernel does that before it sends any request on the handle."""
+        """Returns a handle, and updates the `cached_generation` of its node. The kernel drops
+        outdated pages at the open, so they are gone once a request on the handle arrives."""
         handle = self._handles[number]
         node = handle.file.node
         node.cached_generation = max(node.cached_generation, handle.generation)
@@ -177,8 +180,8 @@ class Files:
             self._mount.losses.clear(file.node.number)
 
     def _grow(self, file: OpenFile, nbytes: int, change: Callable[[], None]) -> None:
-        """Applies a change that adds `nbytes`. If the quota may lack room, the change is committed
-        at once, so that the caller gets the cluster's answer."""
+        """Applies a change that adds `nbytes`. If the change might exceed a quota, it is committed
+        at once, so that the caller gets any error from the cluster."""
         headroom = self._mount.headroom
         if nbytes > 0 and file.node.is_deleted:
             self._check_unlinked(file, nbytes)
@@ -188,7 +191,8 @@ class Files:
             change()
             return
         failures = file.failures
-        for each in list(self._files.values()):  # Changes that were accepted get space first.
+        # Commit earlier changes first, so that the new change cannot take their space.
+        for each in list(self._files.values()):
             if each is not file or each.held_bytes:
                 each.commit()
         if file.failures == failures:
@@ -267,7 +271,7 @@ class Files:
             losses.clear(node.number)
 
     def release(self, number: int) -> None:
-        """Closes a handle. It commits again, as writes through a memory map can follow `flush`."""
+        """Closes a handle. It commits, because writes to a memory map can come after `flush`."""
         handle = self._handles.pop(number)
         file, node = handle.file, handle.file.node
         if handle.is_writer:
@@ -279,7 +283,7 @@ class Files:
             if node.handles:
                 return
             del self._files[node]
-        file.commit()  # Attributes may have been deferred since the commit above.
+        file.commit()  # Attributes may have changed since the commit above.
         file.close()
 
     def commit_all(self) -> None:
@@ -293,14 +297,15 @@ class Files:
             node, age_s = file.node, now_s - (file.dirty_since_s or now_s)
             if age_s > self._dirty_s_max and not node.is_deleted:
                 file.write_back(self._writers, wait=False)
-            # Calls on an open file skip the path walk, in which outdated attributes are noticed. So
-            # the kernel must not keep an open file's attributes for long.
+            # The mount notices outdated attributes during path walks, and calls on an open file
+            # need no path walk. So the kernel must not keep an open file's attributes for long.
             if node.is_lasting:
                 node.is_lasting = False
                 self._mount.kernel.drop_attributes(node)
 
     def _limit_memory(self, file: OpenFile, written_bytes: int) -> None:
-        """Starts background commits. Over the memory budget, it waits for the largest files."""
+        """Starts a background commit if the file has enough changes. If all files together exceed
+        the memory budget, it commits the largest ones, and waits for them."""
         if file.pending_bytes >= _COMMIT_BYTES:
             file.write_back(self._writers, wait=True)
         self._written_bytes += max(written_bytes, 4096)
@@ -316,7 +321,7 @@ class Files:
             largest.commit()
 
     def _check(self, file: OpenFile, known_failures: int) -> None:
-        """Raises if the file has had a failed commit beyond `known_failures`."""
+        """Raises if more commits of the file have failed than `known_failures`."""
         if file.failures != known_failures:
             if sees_results(CALLER.get()):
                 self._mount.losses.note_seen(file.node.number)
@@ -325,7 +330,8 @@ class Files:
     # ------------------------------------------------------------------------ handing over
 
     def settle_all(self) -> None:
-        """Moves the changes of all files out of memory. Concurrent changes may remain."""
+        """Commits every file, or moves its changes to disk if it is unlinked. Changes that are made
+        meanwhile may stay in memory."""
         for file in list(self._files.values()):
             file.settle()
 

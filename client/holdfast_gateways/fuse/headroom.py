@@ -14,7 +14,7 @@ _AGE_S_MAX = 0.5
 _RECHECK_S = 0.02
 """Before a reservation is refused, the usage is fetched again if it is older than this."""
 _FULL_S = 5.0
-"""How long claims are refused after the cluster has refused a commit for lack of space."""
+"""How long reservations are refused after the cluster has refused a commit for lack of space."""
 
 
 class Headroom:
@@ -63,11 +63,12 @@ class Headroom:
             self._try_to_read()
 
     def claim(self, nbytes: int, files: int = 0, share: float = 1.0) -> bool:
-        """Reserves space. Returns False if all claims would exceed `share` of the free space."""
+        """Reserves space. Returns False if reservations would exceed `share` of the free space."""
         if (now_s := monotonic()) < self._full_until_s:
             return False
         if self._is_unlimited():
-            self._read_at_s = -inf  # The claims are no longer counted.
+            # This reservation is not counted, so fetch the usage again once a quota applies.
+            self._read_at_s = -inf
             return True
         with self._lock:
             for age_s_max in (_AGE_S_MAX, _RECHECK_S):
@@ -104,9 +105,9 @@ class Headroom:
         return info
 
     def note_full(self) -> None:
-        """Refuses claims for a while, because the cluster lacks space that no quota shows."""
+        """Refuses reservations for `_FULL_S`, after a commit has failed for lack of space."""
         self._full_until_s = monotonic() + _FULL_S
 
     def forget(self) -> None:
-        """Makes the next claim read the usage."""
+        """Makes the next `claim` fetch the usage."""
         self._read_at_s = self._full_until_s = -inf

@@ -1,4 +1,4 @@
-"""Replays the change log to find the inodes that were removed, and the old paths of others."""
+"""Replays the change log to find the inodes that were removed, and the old paths of moved ones."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _SOURCES_MAX = 8
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """A file or directory that the log mentions, or that lies above one. It moves with renames."""
+    """A file or directory in the change log, or an ancestor of one. A rename moves it."""
 
     parent: Place | None
     inode: int = 0
@@ -70,8 +70,9 @@ class History:
         place = directory or self._root
         for name in (names := _components(path)):
             original = place.original.get(name)
-            # If the log gives the original directory another inode number, the wanted one is a
-            # later implicit directory with the same name. The log does not record its creation.
+            # The log did not mention `inode`. So if it gave an inode number to the original
+            # directory, `inode` is a later directory with that name. That directory is implicit,
+            # and the log does not record its creation.
             is_later = original and len(names) == 1 and name[-1] == "/" and original.inode
             place = place.child(name) if original is None or is_later else original
         return place

@@ -1,9 +1,11 @@
 """Decides which names the kernel may cache, and invalidates them.
 
-The kernel keeps a name for an hour, but only if it was granted under a subtree lease. Each path
-walk needs the directory's attributes, which the kernel keeps for at most a second, and never beyond
-the lease. When it asks for them again, the directory's names are expired first, unless no other
-client has changed the subtree since they were granted. So an idle mount needs no lease.
+While the mount holds a subtree lease, it grants names: it lets the kernel cache them for an hour.
+The kernel can use those names only while it also has the directory's attributes. It keeps those for
+at most a second, and never beyond the end of the lease.
+
+When the kernel asks for the attributes again, the mount first expires the directory's names if
+another client may have changed the subtree. So an idle mount does not need to keep its lease.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from holdfast_gateways.fuse.tree import Name, Node, Tree
 from holdfast_native import FuseSession
 
 ATTRIBUTES_S = 1.0
-"""How long the kernel keeps the attributes of directories and open files, and an absent name."""
+"""How long the kernel caches absent names, and the attributes of directories and open files."""
 LASTING_S = 3600.0
 """How long the kernel keeps entries that the mount expires explicitly, or that cannot change."""
 _REPLY_S = 0.02
@@ -32,8 +34,8 @@ _EXPIRY_S = 5.0
 """The longest wait for the kernel to expire names. The wait is limited because the kernel needs the
 directory's lock for that, and the calling program may hold the lock."""
 _UNEXPIRED_S = 0.2
-"""How long a kernel that cannot expire names may cache a directory's name. The recall of a subtree
-lease then waits this long."""
+"""How long a kernel that cannot expire names may cache a directory's name. With such a kernel, the
+mount waits this long before it gives up a recalled subtree lease."""
 _DROP_S = 0.2
 """How long a lookup waits for the kernel to free the old name of a moved directory."""
 _THREADS = 16
@@ -78,7 +80,7 @@ class KernelCache:
             self._can_expire = True
 
     def trusted_since_s(self) -> float:
-        """Returns a time such that everything the mount has learned after it is still valid."""
+        """Returns the time since which the mount's cached information is known to be current."""
         return max(self._posix.quiet_since_s(), self._tree.doubted_at_s)
 
     # ------------------------------------------------------------------------ granting
@@ -113,7 +115,7 @@ class KernelCache:
             return valid_s
 
     def limit_walks(self, directory: Node, valid_s: float) -> float:
-        """Returns how much of `valid_s` the kernel may keep a directory's attributes for."""
+        """Returns how long the kernel may cache a directory's attributes: at most `valid_s`."""
         with self._lock:
             if (grant := self._grants.get(directory)) is None:
                 return valid_s
@@ -124,7 +126,7 @@ class KernelCache:
             return valid_s
 
     def limit_directory_name(self, granted_s: float) -> float:
-        """Returns how much of its granted time the kernel may keep the name of a directory for."""
+        """Returns how long the kernel may cache the name of a directory: at most `granted_s`."""
         if self._can_expire:
             return granted_s
         return max(0.0, min(_UNEXPIRED_S, self._posix.lease_left_s() - _REPLY_S))
@@ -136,8 +138,11 @@ class KernelCache:
         return grant.walkable_until_s > since_s and grant.first_s <= self.trusted_since_s()
 
     def note_move(self, old: Node, name: Name, since_s: float) -> None:
-        """Handles a rename from the directory `old` to `name`. The kernel keeps the old name's
-        cache timeout for the new name, so this expires it unless both directories may be cached."""
+        """Handles a rename from the directory `old` to `name`.
+
+        The kernel carries the old name's cache timeout over to the new name. So the new name is
+        expired, unless the kernel may cache names in both directories.
+        """
         grant = self._grants.get(old)
         is_trusted = grant is not None and grant.first_s > self.trusted_since_s()
         moved = self._tree.child(name)
@@ -201,7 +206,8 @@ class KernelCache:
     def drop_moved(self, name: Name) -> None:
         """Makes the kernel drop the old name of a directory that another client has moved.
 
-        During a rename, the kernel cannot move that name to its new parent, and fails with ESTALE.
+        Otherwise the kernel would try to move its cached entry to the new parent. It cannot do that
+        while it is executing a rename, and that rename would fail with ESTALE.
         """
 
         def drop(session: FuseSession) -> None:
@@ -263,10 +269,12 @@ class KernelCache:
     def drop_pages_for_reply(self, node: Node, size: int, thread: int) -> None:
         """Prepares the reply to a getattr of an open file whose cached pages are outdated.
 
-        If the mount drops the pages before the reply arrives, the kernel ignores the reply, and
-        seeks or reads with the old size. So if the size has changed, this drops nothing: the new
-        size makes the kernel drop the pages itself. The caller must make that reply uncacheable, so
-        that other readers also send a getattr, and wait here until the reply has arrived.
+        If the size is unchanged, this drops the pages. If it has changed, this drops nothing,
+        because the new size makes the kernel drop them itself. An explicit drop would make the
+        kernel ignore the reply, and seek or read with the old size.
+
+        The caller must make a reply with a new size uncacheable. Other readers then also send a
+        getattr, and wait in this method until the first reply has reached the kernel.
         """
         with self._lock:
             if size != node.kernel_size:

@@ -21,9 +21,9 @@ from holdfast_native import FuseRequest
 from holdfast_proto import handover_pb2 as pb
 
 _DOTS = 2
-"""The directory offset that follows the entries "." and ".."."""
+"""The offset in a listing that comes after the entries "." and ".."."""
 _EMPTY_NAMES = 3
-"""The offsets of an empty directory take as much memory as those of this many names."""
+"""An empty `_Offsets` takes as much memory as the offsets of this many names."""
 
 
 @dataclass(slots=True)
@@ -219,9 +219,10 @@ class Listings:
         return mount.calls.on(fetch, directory)
 
     def _is_shadowed(self, directory: FileStat, is_in_page: bool, is_listed: bool) -> bool:
-        """Returns whether a directory `a/` has a file `a` beside it, which sorts before it.
+        """Returns whether a directory `a/` is hidden by a file `a`, which sorts before it.
 
-        `is_in_page` says whether the page would have that file, and `is_listed` whether it does.
+        `is_in_page` says whether the name `a` falls within the current page. `is_listed` says
+        whether that page contains such a file.
         """
         if is_in_page:
             return is_listed

@@ -44,7 +44,7 @@ class _Holdings:
     handles: dict[tuple[int, bool], int] = field(default_factory=dict)
     """The handle through which each owner last locked, with the same keys as `ranges`."""
     is_returned: bool = False
-    """Whether the locks were already released in the cluster, because the node was retired."""
+    """Whether `_retire` has already released these locks in the cluster."""
 
 
 @dataclass(slots=True)
@@ -88,7 +88,6 @@ class Locks:
     def getlk(
         self, _: FuseRequest, node: Node, owner: int, first: int, last: int, kind: int
     ) -> tuple[int, int, int, int]:
-        """Returns a lock that conflicts with the given one, or F_UNLCK if there is none."""
         wanted = FileLock(_mode(kind), owner, first, last + 1)
         held = self._ask(node, wanted, test_only=True)[1]
         if held is None:
@@ -149,7 +148,7 @@ class Locks:
     # ------------------------------------------------------------------------ handing over
 
     def pause(self) -> None:
-        """Keeps the requests for locks waiting, until `resume`."""
+        """Makes all lock requests wait until `resume`."""
         self._is_paused = True
         self._wake_all()
 
@@ -222,7 +221,8 @@ class Locks:
             waiter.wake.clear()
             if waiter.is_interrupted:
                 raise failure(errno.EINTR)
-            # Clear the flag before the check, so that a waiter that goes on never looks paused.
+            # Clear the waiter's flag before checking for a pause. In the other order, a waiter that
+            # proceeds could still appear to be paused.
             waiter.is_paused = False
             if self._is_paused:
                 waiter.is_paused = True
@@ -248,7 +248,7 @@ class Locks:
         self._wake(node)  # A downgrade may let other waiters proceed.
 
     def _mutex(self, node: Node, lock: FileLock) -> Lock:
-        """Returns the mutex that orders an owner's lock changes, here and in the cluster alike.
+        """Returns the mutex that keeps an owner's lock changes in order, here and in the cluster.
 
         Changes overlap when threads share an owner, and when the kernel reuses the owner id of an
         open file description whose release is still in progress.
@@ -256,7 +256,7 @@ class Locks:
         return self._mutexes[hash((node, lock.owner)) % _MUTEXES]
 
     def _record(self, file: OpenFile, session: LockSession, lock: FileLock, handle: int) -> bool:
-        """Notes a granted lock. Returns whether it is this mount's first on the file."""
+        """Records a granted lock. Returns whether the mount had no other lock on the file."""
         with self._lock:
             is_first = file.node not in self._held
             holdings = self._held.setdefault(file.node, _Holdings(session))
@@ -278,7 +278,8 @@ class Locks:
     def _ask(
         self, node: Node, wanted: FileLock, *, test_only: bool
     ) -> tuple[LockSession, FileLock | None, FileStat | None]:
-        """Requests a lock. Returns the session, any conflict, and the file unless deleted."""
+        """Requests a lock. Returns the session, any conflicting lock, and the file's attributes,
+        which are None for a deleted file."""
         for _ in range(2):
             holdings = self._held.get(node)
             session = holdings.session if holdings else self._open_session()
@@ -322,7 +323,8 @@ class Locks:
     # ------------------------------------------------------------------------ releasing
 
     def _unlock(self, node: Node, released: FileLock, handle: int | None = None) -> None:
-        """Releases locks. With `handle`, they stay if their owner now uses another handle."""
+        """Releases locks. If `handle` is given, they are released only if their owner last locked
+        the file through that handle."""
         holdings, key = self._held.get(node), (released.owner, released.is_flock)
         if holdings is None or key not in holdings.ranges:
             return
@@ -354,8 +356,8 @@ class Locks:
             self._note_lost(holdings.session)
 
     def _retire(self, node: Node) -> None:
-        """Releases the locks of a node that `Tree.retire` has cut off from its inode. A restored
-        file can have the same inode number, and must not inherit the locks."""
+        """Releases the locks of a node that `Tree.retire` has made stale. A restored file can have
+        the same inode number, and must not inherit the locks."""
         if (holdings := self._held.get(node)) is not None:
             holdings.is_returned = True
             for owner, is_flock in list(holdings.ranges):

@@ -27,7 +27,8 @@ class Losses:
         """The losses that no program has seen, for example because the writer was killed."""
 
     def add(self, inode: int, number: int) -> None:
-        """Records a loss that the file's handles report. If none does, the unmount reports it."""
+        """Records that a file has lost changes, with the error `number`. The unmount reports the
+        loss unless a call on one of the file's handles has done so."""
         self._incomplete.put(inode, number)
         if len(self._unseen) < _FILES_MAX:
             self._unseen[inode] = number

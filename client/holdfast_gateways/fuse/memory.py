@@ -34,10 +34,11 @@ class Budget:
 
 
 def evict_inodes(tree: Tree, session: FuseSession, count_max: int) -> None:
-    """Asks the kernel to forget the oldest inodes beyond a count, unless they are in use."""
+    """Asks the kernel to forget the oldest inodes above `count_max`, unless they are in use."""
     with tree.lock:
         oldest = list(islice(tree.nodes.values(), max(0, len(tree.nodes) - count_max)))
-        for node in oldest:  # Rotate, so that inodes in use do not block eviction of the rest.
+        # Move them to the end, so that the next call tries others if these are in use.
+        for node in oldest:
             tree.nodes.move_to_end(node.number)
     oldest.reverse()  # Children go first: a cached name keeps its directory in use.
     for start in range(0, len(oldest), _PRUNED_AT_ONCE):

@@ -120,7 +120,8 @@ def prepare(directory: Path, *, may_be_served: bool = False) -> Path:
 
 
 def _close_inherited(mounted: Mounted) -> None:
-    """Closes inherited files in the mount, which would keep it busy and block our exit."""
+    """Closes inherited descriptors of files in the mount. They would keep the mount busy, and block
+    this process's exit."""
     device = os.makedev(*map(int, mounted.device.split(":")))
     for descriptor in [int(it.name) for it in Path("/proc/self/fd").iterdir()]:
         with contextlib.suppress(OSError):  # The listing's own descriptor is already closed.
@@ -152,7 +153,8 @@ def _flush(mounted: Mounted, wait_s: float) -> None:
 
 
 def _ask(mounted: Mounted, name: str, wait_s: float, problem: str) -> int:
-    """Returns `xattr_errno` of a mount, or raises DeadlineExceeded with `problem`."""
+    """Reads the extended attribute `name` of a mount, and returns the resulting error number. After
+    `wait_s`, it raises DeadlineExceeded with the text `problem`."""
     outcomes: list[int] = []
     thread = threading.Thread(
         target=lambda: outcomes.append(xattr_errno(mounted.path, name)), daemon=True
@@ -165,9 +167,9 @@ def _ask(mounted: Mounted, name: str, wait_s: float, problem: str) -> int:
 
 
 def hold(directory: Path) -> int | None:
-    """Locks the directory that is about to be covered, so that `unmount` can wait for the exit.
+    """Locks the directory beneath a new mount, and returns the lock's descriptor.
 
-    Returns the descriptor that has the lock.
+    The lock lasts until the mount's process exits, so `unmount` uses it to wait for that exit.
     """
     with contextlib.suppress(OSError):  # Not every file system supports locks.
         fcntl.flock(descriptor := os.open(directory, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -181,9 +183,9 @@ def detach(mounted: Mounted) -> None:
 
 
 def unmount(directory: Path, *, lazy: bool = False, force: bool = False, wait_s: float) -> bool:
-    """Unmounts, and waits until the server has stored what it still had and released its locks.
+    """Unmounts, and waits until the server has committed its changes and released its locks.
 
-    Returns False if that wait ran out. A container that has a copy of the mount keeps it served.
+    Returns False on a timeout. The server keeps running while a container has a copy of the mount.
 
     Args:
         directory: The mount point.

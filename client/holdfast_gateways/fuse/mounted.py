@@ -31,10 +31,10 @@ _LOGGED_PATHS_MAX = 100
 
 
 class MountedVolume:
-    """A directory of a volume, and what is cached of it. It is the `CacheUser` of `posix`.
+    """The mounted directory of a volume, with its caches. It is the `CacheUser` of `posix`.
 
     `position` is a position in the change log from before `root` was read. `name_cache_s` is how
-    long the kernel keeps a name that no subtree lease covers.
+    long the kernel caches a name without a subtree lease.
     """
 
     def __init__(
@@ -86,11 +86,11 @@ class MountedVolume:
         return node.read_at_s > self.kernel.trusted_since_s() and not is_linked
 
     def age_s(self, node: Node) -> float:
-        """Returns for how long others may have changed a node's attributes unnoticed."""
+        """Returns the age of a node's cached attributes, or infinity if they were invalidated."""
         return monotonic() - node.read_at_s if node.read_at_s > self.tree.doubted_at_s else inf
 
     def is_recent(self, node: Node) -> bool:
-        """Returns whether the mount may answer from a node's attributes."""
+        """Returns whether a node's cached attributes are fresh enough for a reply."""
         return self.is_exact(node) or self.age_s(node) < AGE_S_MAX or node.is_deleted
 
     def is_current(self, directory: Node, since_s: float) -> bool:

@@ -267,7 +267,8 @@ class Names:
                     self._renamed(source, target, entry, since_s)
             if moved is not None and moved.entry.inode == entry.inode:
                 mount.kernel.note_move(old, target, since_s)
-            else:  # The kernel would bind the new name to the outdated inode that it looked up.
+            else:
+                # The file was replaced, and the kernel would give the new name to the old inode.
                 mount.kernel.expire_name(target)
 
         with self._whole(moved):
@@ -292,7 +293,7 @@ class Names:
             file.commit()
 
     def _whole(self, node: Node | None) -> contextlib.AbstractContextManager[None]:
-        """Commits a file. In the returned context, changes fail if the file has lost data."""
+        """Commits a file. Calls made in the returned context fail if the file has lost changes."""
         self._commit(node)
         mount, number = self._mount, node.number if node else 0
         return mount.posix.provided(lambda: mount.losses.check_complete(number))

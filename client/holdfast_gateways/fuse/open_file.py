@@ -26,7 +26,7 @@ from holdfast_kvstore.reasons import Reason
 
 _LOG = structlog.get_logger("mount")
 _STAGED_BYTES_MIN = 1 << 20
-"""A range of this size is uploaded from where it is. Smaller ones are gathered first."""
+"""A range of at least this size is uploaded on its own. Smaller ones go with the commit."""
 _UPLOADS_MAX = 20
 """How often one commit may upload its data. It uploads again if the data's slice lease has expired,
 for example during an outage."""
@@ -257,7 +257,8 @@ class OpenFile:
             self._adopt(pinned, since_s, is_expired=is_expired, is_replying=is_replying)
 
     def offer(self, pinned: PinnedFile[FileStat], since_s: float) -> None:
-        """Switches to a version opened at `since_s`, or closes it if the file has a later one."""
+        """Switches to `pinned`, which was opened at `since_s`. If the file already has a later
+        version, it closes `pinned` instead."""
         with self._commit_lock:
             if since_s > self._as_of_s:
                 self._adopt(pinned, since_s)
@@ -286,7 +287,7 @@ class OpenFile:
         (pinned if is_same else old).close()
 
     def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> bool:
-        """Records the attributes of a version. Returns whether the kernel's are outdated."""
+        """Records a version's attributes. Returns whether the kernel has outdated attributes."""
         node, before, etag = self.node, self.node.entry, self.node.etag
         self._mount.tree.record(node, entry, since_s, is_written=is_written)
         is_foreign = etag != (entry.previous_etag if is_written else entry.etag)
@@ -333,7 +334,8 @@ class OpenFile:
             return self._content
 
     def write_back(self, executor: Executor, *, wait: bool) -> None:
-        """Starts a background commit. If one is running, it waits with `wait`, or else returns."""
+        """Starts a background commit. If one is already running, this waits for it first if `wait`
+        is set, and otherwise does nothing."""
         if not self._commit_lock.acquire(blocking=wait):
             return
         changes = self._take()

@@ -35,7 +35,8 @@ class Ownership:
     gid: int | None = None
     """The group of all files."""
     shared_gid: int | None = None
-    """Like `gid`, but also lets the group read and write the root and files of other groups.
+    """Like `gid`, but the group can also read and write the root, and all files that are stored
+    with another group.
 
     This imitates the kubelet's `chgrp -R` and `chmod -R g+rw` for `fsGroup`. A file is stored with
     this group when it is created, or its mode or group is set. From then on, its own mode applies.

@@ -15,7 +15,8 @@ would save it nothing."""
 _AHEAD_BLOCKS_MAX = 32
 _FETCH_BLOCKS_MAX = 8
 _BEHIND_BLOCKS = 4
-"""How many blocks are kept behind a sequential reader. The kernel caches what it has read."""
+"""How many blocks are kept behind a sequential reader. A few are enough, because the kernel caches
+the data that was read."""
 _RANDOM_STREAK_MAX = 2
 """A run of up to this many blocks does not count as sequential. A random fault in a memory map can
 touch that many, because the kernel also reads the pages around it."""

@@ -1,4 +1,7 @@
-"""Assigns the kernel's requests to threads, and abandons those whose caller has been killed."""
+"""Assigns the kernel's requests to threads, and abandons those whose caller has been killed.
+
+A reader is a thread that reads requests from the kernel, and usually serves them itself.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +42,11 @@ class Open:
 
 
 class Requests:
-    """The requests in progress. A killed process can exit only once its request has a reply, so
-    such a request is abandoned: it is answered at once, while its handler keeps running."""
+    """The requests in progress.
+
+    A killed process can exit only once its request has a reply. Such a request is therefore
+    abandoned: the mount answers it at once, while its handler keeps running.
+    """
 
     def __init__(self, tree: Tree, count_calls: Callable[[], int]) -> None:
         self._count_calls = count_calls

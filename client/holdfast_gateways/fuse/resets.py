@@ -1,4 +1,4 @@
-"""Keeps open files from reaching the content that a rollback or restore (a reset) brings back."""
+"""Handles rollbacks and restores (resets), so that open files never see the restored content."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ _CHANGES_MAX = 100_000
 
 
 class Resets:
-    """Updates the mount after a reset. Until `catch_up`, the cluster refuses the mount's calls.
+    """Updates the mount after a reset. Thread-safe.
 
-    An inode keeps its number through a reset. The mount therefore retires the node of each inode
-    that had been removed, and of each open file whose content now differs. Thread-safe.
+    The cluster refuses the mount's calls until `catch_up` has run. An inode keeps its number
+    through a reset, so an old node could reach the restored content. The mount therefore retires a
+    node (makes it stale) if its inode had been removed, or if it is open and its content differs.
     """
 
     def __init__(self, volume: Volume, posix: Posix, tree: Tree) -> None:
@@ -62,8 +63,8 @@ class Resets:
     def _read(self, until: int) -> History:
         history, known = History(), self._tree.position
         position = max(known, until - _CHANGES_MAX)
-        # The log omits changes of the directories above an access key's prefixes. So it is complete
-        # only if the key may list the top-level directory of the mounted path.
+        # An access key does not see changes to the directories above its prefixes. So the log is
+        # complete only if the key may list the top-level directory of the mounted path.
         top = "".join(self._tree.prefix.partition("/")[:2])
         is_complete = position == known and top.startswith(self._volume.permitted_prefixes("list"))
         try:

@@ -14,7 +14,7 @@ from holdfast import EntryRef, FileStat
 from holdfast_gateways.fuse.protocol import ROOT, failure
 
 _ALIAS_SHIFT = 52
-"""A volume's inode numbers stay below this bit."""
+"""A volume's inode numbers fit into this many bits. `Tree.aliases` uses the higher bits."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -52,13 +52,12 @@ class Node:
     kernel_size: int = 0
     """The file size that the kernel assumes, from the last reply it accepted and later writes."""
     resized: tuple[int, float] = (0, -inf)
-    """The last getattr that told the kernel of a size set by another client: its thread and
-    time."""
+    """The thread and time of the last getattr that returned a size set by another client."""
     is_lasting: bool = False
     """Whether the kernel may keep the attributes for as long as it keeps the name."""
     is_retired: bool = False
-    """Whether calls on the node fail with ESTALE, because a rollback or restore has given its inode
-    other content, or may do so."""
+    """Whether calls on the node fail with ESTALE, because a rollback or restore may have changed
+    the content of its inode."""
     link: FileStat | None = None
     """A symbolic link's attributes from its last lookup. They are kept separately, because the
     replies to other calls lack `link_limits`, which restricts where the link may lead."""
@@ -97,9 +96,9 @@ class Tree:
         self.position = position
         """The change log position up to which the nodes reflect every rollback and restore."""
         self.doubted_at_s = -inf
-        """Nothing that was learned before this time is trusted."""
+        """Cached information from before this time counts as stale."""
         self.aliases: dict[int, int] = {}
-        """A new kernel number for each inode that was restored while its old node was in use."""
+        """Maps each restored inode to a new kernel inode number, if its old node was in use."""
         self._moves = 0
 
     def number_of(self, inode: int) -> int:
@@ -140,7 +139,7 @@ class Tree:
         return known[1:]
 
     def replace_root(self, entry: FileStat, since_s: float) -> None:
-        """Notes the directory that has the mount's path now."""
+        """Updates the root to `entry`, the directory that is now at the mounted path."""
         with self.lock:
             self._moves += entry.inode != self.root.entry.inode
             self.record(self.root, entry, since_s)
@@ -162,7 +161,9 @@ class Tree:
             node.references += 1
             if not node.handles or entry.etag == node.entry.etag:
                 self.record(node, entry, since_s)
-            elif since_s > node.as_of_s:  # An open file keeps the size of the version being read.
+            elif since_s > node.as_of_s:
+                # Ignore the new version's attributes, because an open file keeps the size of the
+                # version that is being read.
                 node.read_at_s = -inf
             self.bind(name, node, is_sure=since_s > name[0].edited_at_s)
             return node
@@ -189,12 +190,12 @@ class Tree:
             if since_s > node.as_of_s:
                 node.entry, node.read_at_s = entry, since_s
                 node.as_of_s = monotonic() if is_written else since_s
-            elif is_written:  # It is unknown which of two overlapping calls came first.
+            elif is_written:  # This write overlapped another call, and their order is unknown.
                 node.entry = entry._replace(links=0) if node.is_deleted else entry
                 node.as_of_s, node.read_at_s = monotonic(), -inf
 
     def edited(self, directory: Node, subdirectories: int = 0, at_ns: int = 0) -> None:
-        """Updates a directory whose entries this mount has changed, to save a call."""
+        """Updates a directory's times and link count locally, after this mount has changed it."""
         with self.lock:
             entry, at_ns = directory.entry, at_ns or time_ns() // 10**6 * 10**6
             links = entry.links and max(2, entry.links + subdirectories)
@@ -202,12 +203,12 @@ class Tree:
             directory.as_of_s = directory.edited_at_s = monotonic()
 
     def retire(self, node: Node) -> None:
-        """Cuts a node off from its inode, so that calls on it fail with ESTALE."""
+        """Makes a node stale, so that calls on it fail with ESTALE."""
         with self.lock:
             node.is_retired, node.as_of_s = True, -inf
 
     def relocate(self, node: Node, path: str) -> None:
-        """Notes that a node is at a path where the kernel has not looked it up."""
+        """Records a node's new path, which the kernel has not looked up yet."""
         with self.lock:
             node.last_name, node.entry = None, node.entry._replace(path=path)
             node.read_at_s, node.as_of_s = -inf, monotonic()

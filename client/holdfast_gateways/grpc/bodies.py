@@ -75,8 +75,8 @@ def _pieces(file: ReadableFile, nbytes: int) -> Iterator[bytes]:
 class _Body:
     """The data of a stream of requests, as a file object.
 
-    gRPC may report a cancelled stream as one that has ended. Only `last` proves that the body is
-    complete, so any other end raises, and the write that reads it stores nothing.
+    gRPC may report a cancelled stream as a normal end. So `read` raises if the stream ends without
+    a message that sets `last`, and the incomplete file is not stored.
     """
 
     def __init__(self, first: Any, rest: Iterator[Any]) -> None:

@@ -70,7 +70,7 @@ def _check(call: Call, request: pb.VolumeName) -> pb.CheckVolumeReply:
 
 
 def _created(volume: Volume) -> pb.Volume:
-    """Describes a new volume. It exists by now, so a failure here must not fail the call."""
+    """Describes a new volume. Errors are ignored, because the volume has already been created."""
     try:
         return message_of(pb.Volume, volume.info())
     except HoldfastError:

@@ -140,7 +140,7 @@ class IcebergGateway(HttpGateway):
 
 
 def _decoded(text: str) -> str:
-    """Decodes a part of a path. Java clients send a space as "+", and all escape a real "+"."""
+    """Decodes a part of a path. Java clients send a space as "+". All clients escape a real "+"."""
     try:
         return unquote_plus(text, errors="strict")
     except UnicodeError:

@@ -28,7 +28,8 @@ class Caller:
 
 
 class Backend:
-    """Calls the cluster from one event loop. Logins, long polls and calls have separate slots."""
+    """Calls the cluster from one event loop. Each call takes a slot, which limits concurrency.
+    Logins, long polls and other calls have separate slots."""
 
     def __init__(self, clients: ClientCache, calls_max: int) -> None:
         self._clients = clients
@@ -51,7 +52,7 @@ class Backend:
             self._logins.give_back(host)
 
     async def call(self, caller: Caller, action: Callable[[Cluster], Result]) -> Result:
-        """Calls `action` in one of the tenant's slots. Raises its errors, and Busy."""
+        """Calls `action` once the tenant has a free slot. Raises Busy, and the action's errors."""
         await self._slots.take(caller.tenant)
         try:
             return await self.run(caller, action)
@@ -59,7 +60,7 @@ class Backend:
             self._slots.give_back(caller.tenant)
 
     async def run(self, caller: Caller, action: Callable[[Cluster], Result]) -> Result:
-        """Calls `action` for a task that already holds a slot. A cancellation waits for it."""
+        """Calls `action` for a task that holds a slot. If cancelled, it lets `action` finish."""
 
         def work() -> Result:
             with on_behalf_of(caller.host), self._clients.lease(*caller.login) as client:

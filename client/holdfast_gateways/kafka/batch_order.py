@@ -3,8 +3,8 @@
 A producer has several batches in flight. librdkafka takes the success of one as proof that all
 earlier ones succeeded, so a batch must never be stored after one that failed. The cluster ensures
 this by sequence numbers, unless it has forgotten the producer. In that case the cluster needs to
-know the oldest batch that the producer still waits for, which is the batch from which the producer
-resends after a transient error.
+know which batch is the producer's oldest pending one. The gateway recognizes that batch, because
+the producer resends it first after a transient error.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Arrival(NamedTuple):
     starts_over: bool = False
     """Whether the producer is resending from this batch, which is thus its oldest pending one."""
     follows_unstored: bool = False
-    """Whether the batch follows one that is still in progress, or that has to be sent again."""
+    """Whether the previous batch is still in progress, or has to be sent again."""
 
 
 class BatchOrder:

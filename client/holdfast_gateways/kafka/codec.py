@@ -22,7 +22,7 @@ Buffer = bytes | bytearray | memoryview
 API_VERSIONS = 18
 _INT16, _INT32 = NUMBERS["int16"], NUMBERS["int32"]
 _WINDOW_BYTES = 64 << 10
-"""The look-ahead of `StreamingReader`, which exceeds any field other than record batches."""
+"""The look-ahead of `StreamingReader`. Only a field with record batches can be larger."""
 
 
 class MalformedError(Exception):
@@ -30,7 +30,8 @@ class MalformedError(Exception):
 
 
 class Constant(dict[str, Any]):
-    """A structure that many responses share, and that is encoded only once. It has no records."""
+    """A structure that many responses share, so it is encoded only once. It must not contain record
+    batches."""
 
     def __init__(self, **values: Any) -> None:
         super().__init__(values)
@@ -167,7 +168,8 @@ class StreamingReader(Reader):
                 values[name] = [await self._structure(kind) for _ in self._spend(count)]
             elif kind == "records":
                 values[name] = await self._batch(self._length(_INT32, True) or 0)
-            else:  # A string is cut to fit its reserved memory; any valid name is shorter.
+            else:
+                # Truncate strings to bound their memory. No valid name is that long.
                 value = self._value(kind, is_nullable)
                 values[name] = value[:256] if kind == "string" and value else value
         await self._fill(_WINDOW_BYTES)

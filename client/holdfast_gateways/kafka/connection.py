@@ -38,7 +38,7 @@ still read, but the batches that do not fit are dropped."""
 _ITEMS_MAX = 16_384
 _MERGED_ITEMS_MAX = 1024
 _ITEM_BYTES = 512
-"""What an array item of a request takes in memory, once it is read."""
+"""The memory that one array item of a request takes after parsing."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -66,7 +66,7 @@ class Connection(Stream):
     def __init__(self, broker: Broker, stall_s: float, peer: str) -> None:
         super().__init__()
         self.deadline_s = monotonic() + stall_s
-        """The time by which the next request must arrive. It is extended only after the login."""
+        """The time by which the next request must arrive. It is not extended until the login."""
         self._write_deadline_s = math.inf
         self._broker = broker
         self._stall_s = stall_s
@@ -299,7 +299,8 @@ def _renumbered(frame: bytes, correlation_id: int) -> bytes:
 async def _handle(api: Api, call: Call, request: Request) -> Response | None:
     if hasattr(request, "is_too_new"):
         return {**await api_versions(call, request), "error_code": ErrorCode.unsupported_version}
-    # Produce does not wait for memory here, because its batches must reach the flusher in order.
+    # Wait until the tenant is within its memory budget. Produce must not wait, because its batches
+    # could then overtake one another.
     if not api.is_open and api.key != PRODUCE:
         await call.memory.take(0)
     try:

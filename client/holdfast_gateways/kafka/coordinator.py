@@ -26,12 +26,13 @@ _OFFERS_MAX = 4096
 
 
 class Coordinator:
-    """Holds this gateway's groups, and is used from one event loop.
+    """Holds this gateway's consumer groups. It must be used from one event loop.
 
     A group without members is forgotten once its stored membership has expired. Its offsets stay.
 
-    A key must neither see nor delay the consumers of topics that it may not read. One name can
-    therefore stand for several `Group`s with disjoint topics, each of which rebalances on its own.
+    The holder of a key must not be able to see or delay the consumers of topics that the key may
+    not read. One group name can therefore stand for several `Group`s with disjoint topics, each of
+    which rebalances on its own.
     """
 
     def __init__(self, peers: Peers) -> None:
@@ -48,7 +49,7 @@ class Coordinator:
             self._offers.popitem(last=False)
 
     def take_offer(self, tenant: str, name: str, member_id: str) -> bool:
-        """Uses up an offered member id. Returns False if it was not offered, or is already used."""
+        """Consumes an offered member id. Returns False if it was not offered, or is used up."""
         return self._offers.pop((tenant, name, member_id), False)
 
     async def wait_for_lease(self, tenant: str, name: str) -> None:
@@ -71,7 +72,7 @@ class Coordinator:
             self._keep(tenant, name, group, size := group.size_bytes()).resize(size)
 
     def find(self, tenant: str, name: str, scope: Scope) -> list[Group]:
-        """Returns the groups of a name that a key may use, those with members first.
+        """Returns the groups named `name` whose topics are all in `scope`, non-empty ones first.
 
         Raises KafkaError if they are not coordinated here.
         """
@@ -83,11 +84,13 @@ class Coordinator:
         return sorted(usable, key=lambda it: not it.members)
 
     def place(self, tenant: str, request: Request, scope: Scope) -> tuple[Group, Member | None]:
-        """Returns the group that a member should join, and the member if it leaves a closing group.
+        """Returns the group that a JoinGroup request should join. Raises KafkaError.
 
-        A member can join an existing group only if no other group shares its topics, and all
-        members may read them. Otherwise the affected groups are closed, so that their members join
-        again. Raises KafkaError.
+        The second result is the member if it is moving from a closing group, and otherwise None.
+
+        A member can join an existing group only if no other group has any of its topics, and all
+        members of that group may read them. Otherwise the affected groups are closed, so that their
+        members join again.
         """
         topics = subscribed(request.protocol_type, (it.metadata for it in request.protocols))
         usable, now_s = self.find(tenant, request.group_id, scope), time.monotonic()

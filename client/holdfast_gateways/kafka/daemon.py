@@ -25,7 +25,7 @@ class KafkaConfig:
     gateway: GatewayConfig
     """The settings that all gateways have. `gateway.upstream` must have a gateway token."""
     advertise: str = ""
-    """The `host:port` at which clients reach this very gateway. By default, where it listens."""
+    """The `host:port` at which clients reach this gateway. The default is the listen address."""
     connections_max: int = 1024
     buffer_bytes: int = 512 << 20
     """The memory for requests and responses in progress. Each of the two gets half."""

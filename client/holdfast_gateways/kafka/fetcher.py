@@ -141,7 +141,7 @@ class Fetcher:
         return await self._read(wanted, size, 0)
 
     async def _read(self, wanted: list[Wanted], size: int, wait_s: float) -> Outcomes:
-        # The first partitions can use up the byte limit, so each fetch starts with a different one.
+        # Rotate the partitions at each fetch, or the first ones could always use up the byte limit.
         first = self._fetches % max(len(wanted), 1)
         rotated = wanted[first:] + wanted[:first]
         outcomes = await (self._backend.run if wait_s else self._backend.call)(

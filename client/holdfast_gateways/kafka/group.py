@@ -60,7 +60,8 @@ class Member:
     heard_s: float = 0.0
     knows_id: bool = False
     is_confirmed: bool = True
-    """False after a takeover until the member is heard from, as it may have been replaced."""
+    """False from a takeover until the member's next request. Another member with the same
+    `instance_id` may have replaced it meanwhile."""
     scope: Scope = ()
     """The topics that the member's key may read. After a takeover, empty until its next request."""
     former_generation: int | None = None
@@ -80,7 +81,6 @@ class Member:
             self.knows_id |= "leader" in response
 
     def describe(self, protocol: str) -> dict[str, Any]:
-        """Returns the member's entry for the responses to JoinGroup and DescribeGroups."""
         metadata = self.protocols.get(protocol, b"")
         return {
             "member_id": self.id,
@@ -112,7 +112,7 @@ class Group:
         self._topics: set[str] | None = None
         self._closed_at_s = math.inf
         self._predecessors: list[Group] = []
-        """The groups that may still own this one's partitions. Rebalances wait while they close."""
+        """The closing groups that may still own this one's partitions, and delay its rebalance."""
 
     @property
     def topics(self) -> set[str]:
@@ -127,7 +127,7 @@ class Group:
         return request.member_id in self.members or self._static(instance_id) is not None
 
     def admits(self, topics: set[str], request: Request) -> bool:
-        """Returns whether the keys of all members but the request's sender may read `topics`."""
+        """Returns whether all members other than the request's sender may read `topics`."""
         added = topics - self.topics
         others = (it for it in self.members.values() if it.id != request.member_id)
         return not added or all(covers(it.scope, added) for it in others)
@@ -174,7 +174,7 @@ class Group:
         )
         self.check_protocols(request, member)
         member = member or Member("", instance_id)
-        # A restarted static member has lost the state in its metadata, so only its topics are
+        # A static member loses part of its metadata when it restarts, so only its topics are
         # compared. Members rejoin by themselves if their topics change later.
         #
         # A restarted leader must not compute a new assignment. If its client does not support
@@ -258,7 +258,7 @@ class Group:
         self._complete_join(now_s)
 
     def hold(self, now_s: float) -> None:
-        """Restarts the sessions, because this gateway was not taking the members' heartbeats."""
+        """Restarts the session timeouts, after a time in which this gateway refused heartbeats."""
         for member in self.members.values():
             member.heard_s, member.is_confirmed = now_s, False
 
@@ -278,7 +278,9 @@ class Group:
         member = self.members.get(request.member_id)
         static = self._static(instance_id := getattr(request, "group_instance_id", None))
         if static is not None and static is not member:
-            if static.is_confirmed:  # Clients treat FENCED_INSTANCE_ID as fatal.
+            # FENCED_INSTANCE_ID is fatal for clients, so send it only if `static` is known to be
+            # the current member.
+            if static.is_confirmed:
                 raise KafkaError(ErrorCode.fenced_instance_id)
             raise KafkaError(ErrorCode.unknown_member_id)
         if member is None or (static is None and instance_id is not None):

@@ -113,7 +113,7 @@ def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: in
 
 
 def _with_time_types(batches: memoryview) -> Iterator[tuple[int, Record]]:
-    """Yields each record with its batch's log-append-time bit, which is the same in a message."""
+    """Yields each record with its batch's log-append-time bit. Messages use the same bit."""
     for start, end, _ in frames(batches):
         for record in decode_batches(batches[start:end], expanded_bytes_max=SET_BYTES_MAX):
             yield batches[start + CRC_END + 1] & LOG_APPEND_TIME, record

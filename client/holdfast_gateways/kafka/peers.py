@@ -36,9 +36,10 @@ def node_of(address: str) -> dict[str, int | str]:
 class Peers(Announcer):
     """Announces this gateway, and picks coordinators by rendezvous hashing. Thread-safe.
 
-    A group never has two coordinators. A gateway trusts its list of gateways only during its
-    gateway lease, which ends before the cluster drops it. A new gateway first waits for the length
-    of one lease, by which time every other gateway has seen it or has stopped coordinating.
+    A group never has two coordinators. A gateway coordinates only while its gateway lease is valid,
+    and the lease ends before the cluster removes the gateway from its list. A new gateway first
+    waits for the length of one lease. By then, every other gateway has seen it or has stopped
+    coordinating.
     """
 
     def __init__(self, monotonic_s: Callable[[], float] = time.monotonic) -> None:

@@ -32,7 +32,8 @@ from holdfast_gateways.runtime.refusals import RefusalReporter
 Item = tuple[str, int, memoryview]
 Outcomes = list[Appended | HoldfastError]
 _FLUSHES_MAX = 3
-"""The most flushes in flight. Their bytes are written in parallel, and committed in order."""
+"""The most flushes (appends to the cluster) in flight. They upload in parallel, and commit in
+order."""
 _EAGER_BYTES = 2 << 20
 """When this many bytes are waiting, a flush starts even though another one is in flight."""
 _FLUSH_BYTES = 8 << 20

@@ -15,7 +15,7 @@ from holdfast_kvstore.streams.limits import check_topic_name
 
 _PREFIX = b"holdfast"
 _TRUSTED_S = 5.0
-"""How long the name for an id is cached, and so may still be used after the topic is deleted."""
+"""How long an id's topic name is cached. A deleted topic's id may resolve for this long."""
 _KEPT_MAX = 4096
 _DESCRIBED_MAX = 8
 """For more topics than this, one listing is cheaper than describing each."""
@@ -35,9 +35,9 @@ def is_valid_name(name: str) -> bool:
 
 
 class TopicNames:
-    """The names for the ids that one connection uses, found with its own key.
+    """Resolves the topic ids of one connection to names, with that connection's key.
 
-    The id of a topic that the key does not cover is therefore unknown, like one that never existed.
+    If the key has no access to a topic, its id is unknown, as if the topic had never existed.
     """
 
     def __init__(self) -> None:

@@ -43,7 +43,7 @@ class Watch:
 
     async def wait(self, positions: Collection[Position], wait_s: float) -> bool:
         """Returns True if nothing has happened at these positions in `wait_s`. Returns False at
-        once if the current long poll does not cover all of them yet."""
+        once if the current long poll does not include all of them yet."""
         spots = [self.spots.get(it) or self.spots.setdefault(it, _Spot()) for it in positions]
         now_s, woken = monotonic(), asyncio.Event()
         for spot in spots:

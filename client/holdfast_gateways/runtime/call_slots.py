@@ -1,4 +1,4 @@
-"""Divides a gateway's slots for calls in progress, and its memory for them, among tenants."""
+"""Limits concurrent calls and their memory, fairly among tenants. Each call takes one slot."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from threading import Condition
 from holdfast.errors import Busy
 
 _HELD_PER_FREE_MAX = 3
-"""A tenant may hold this many slots for each free slot. A lone tenant so gets three quarters."""
+"""A tenant may hold this many slots for each free slot. A lone tenant thus gets three quarters."""
 _STANDING_PART = 4
 """A queue refuses new calls once its oldest call has waited for `wait_s` divided by this."""
 
@@ -116,8 +116,8 @@ class QueuedCallSlots:
 
 
 class Budget:
-    """Memory that tenants share on one event loop. A tenant that already holds some may take more
-    only if it then holds no more than remains free."""
+    """Memory that tenants share on one event loop. A tenant that already holds memory can take more
+    only if its new total does not exceed what would remain free."""
 
     def __init__(self, total_bytes: int) -> None:
         self._free = total_bytes
@@ -129,13 +129,13 @@ class Budget:
         return size <= self._free and (not held or held + size <= self._free - size)
 
     async def wait_for_room(self, tenant: str, size: int) -> None:
-        """Returns when `has_room` holds. The caller sets the deadline."""
+        """Waits until `has_room` is true. The caller must apply its own timeout."""
         while not self.has_room(tenant, size):
             self._released.clear()
             await self._released.wait()
 
     def add(self, tenant: str, size: int) -> None:
-        """Takes bytes whether or not there is room, or with a negative size gives them back."""
+        """Takes `size` bytes, even if there is no room. A negative size releases bytes."""
         self._free -= size
         self._held[tenant] += size
         if not self._held[tenant]:
@@ -164,5 +164,4 @@ class Reservation:
         self._size = size
 
     def grow(self, size: int) -> None:
-        """Holds `size` more bytes, without waiting."""
         self.resize(self._size + size)

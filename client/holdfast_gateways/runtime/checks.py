@@ -59,7 +59,7 @@ class GatewayTarget:
     """None if the cluster cannot store volumes."""
     admin: AdminClient
     wait_s: float
-    """How long a gateway's own connections may take to come up."""
+    """How long the gateway may take to establish its own connections."""
 
 
 def http_call(

@@ -13,7 +13,8 @@ from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.objects.access import ANY_TENANT, KEY_ID, split_token, token_of
 
 _KEY = re.compile(r"[A-Za-z0-9_-]{1,256}")
-"""A key. It excludes "file:PATH" and "env:NAME", which `connect` would resolve on this host."""
+"""The form of a key. "file:PATH" and "env:NAME" must not match, because `connect` would read those
+from the gateway's host."""
 _SECRET = re.compile(r"[a-z2-7]{20}|[0-9a-f]{40}|hf[a-z]*_[\w-]{16}", re.IGNORECASE)
 """Matches half an access key's secret, most of a cluster secret, or the start of a key or token."""
 

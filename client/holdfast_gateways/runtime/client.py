@@ -12,8 +12,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.waiting import on_loop
 
 REOPEN_AFTER_S = 30.0
-"""How often a handle is reopened, which checks the key. Calls on blocks do not check the key. So
-they can continue for this long after a revocation, however long their tickets are valid."""
+"""How often a handle is reopened, which checks the key. Calls on blocks do not check the key, so
+this is how long they can continue after a revocation, even if their tickets last longer."""
 _HANDLES_MAX = 256
 Handle = TypeVar("Handle", Volume, Space, VectorIndex)
 Result = TypeVar("Result")
@@ -22,8 +22,8 @@ Result = TypeVar("Result")
 class Handles(Generic[Handle]):
     """The most recently used handles, by name. Thread-safe.
 
-    A handle stands for one volume or space, not for its name, so it becomes stale when that is
-    deleted. `is_stale` recognizes the error of such a handle.
+    A handle becomes stale when its volume or space is deleted, even if a new one gets the same
+    name. `is_stale` recognizes the error that a stale handle raises.
     """
 
     def __init__(
@@ -105,8 +105,7 @@ def _is_volume_stale(error: HoldfastError) -> bool:
 def _is_space_stale(error: HoldfastError) -> bool:
     """Returns whether an error may mean that the handle's space was deleted or replaced.
 
-    A missing block does not raise, so NotFound refers to the space. InvalidArgument is raised for
-    blocks of the wrong size before anything is sent, and a new space of the same name may take
-    them.
+    A missing block does not raise, so NotFound refers to the space. InvalidArgument can mean that
+    blocks have the wrong size for the handle, although a new space of that name would accept them.
     """
     return isinstance(error, NotFound | InvalidArgument)

@@ -99,7 +99,7 @@ class ClientCache:
         self._close_unused(lambda entry: entry.used_at_s < oldest_s or _has_failed(entry))
 
     def close(self) -> None:
-        """Closes every client: at once, or when its last call ends."""
+        """Closes every client. A client that is in use is closed when its last call ends."""
         with self._lock:
             self._clients_max = 0
         self._close_unused(lambda entry: True)

@@ -1,4 +1,4 @@
-"""Takes each request of an HTTP gateway through audit context, admission, errors and metrics."""
+"""The base of HTTP gateways: it handles audit context, admission, errors and metrics."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class HttpGateway(Gateway):
 
     @abstractmethod
     async def handle(self, record: Record) -> Response:
-        """Parses, authenticates and runs a request. It calls `admit` before any costly work."""
+        """Parses, authenticates and runs a request. It must call `admit` before any costly work."""
 
     @abstractmethod
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:

@@ -40,7 +40,7 @@ _LOG = structlog.get_logger("gateway")
 
 
 def token_from(reference: str) -> Callable[[], str]:
-    """Returns a source that reads a gateway token from "file:PATH" or "env:NAME" each time."""
+    """Returns a function that reads a gateway token from "file:PATH" or "env:NAME" at each call."""
 
     def read() -> str:
         token = load_secret(reference, what="gateway token").reveal().decode("latin-1")
@@ -55,7 +55,7 @@ def token_from(reference: str) -> Callable[[], str]:
 
 
 def token_from_secret(reference: str) -> Callable[[], str]:
-    """Returns a source that derives gateway tokens from the cluster secret at `reference`."""
+    """Returns a function that derives a gateway token from the cluster secret at `reference`."""
     return lambda: GATEWAY_TOKEN.issue(
         load_secret(reference, what="cluster secret"), int(time.time()), _DERIVED_TOKEN_LIFE_S
     )

@@ -127,13 +127,15 @@ class GatewayMetrics(Collector):
         received_bytes: int = 0,
         sent_bytes: int = 0,
     ) -> None:
-        """Records a finished request.
+        """Adds a finished request to the metrics.
 
         Args:
-            operation: Its name in the protocol, never text that the caller chose.
+            operation: The operation's name in the protocol. It becomes a metric label, so it must
+                come from a fixed set, and never from the client's input.
             code: "ok", or the protocol's name of the error.
-            seconds: Its duration; None if it lasts as long as the caller likes.
-            is_fault: Whether the gateway or the cluster is to blame for the error.
+            seconds: The request's duration. Pass None to leave it out of the latency metric, for a
+                request whose client decides how long it lasts, such as a long poll.
+            is_fault: Whether the gateway or the cluster caused the error, and not the client.
             tenant: The authenticated tenant, if any.
             received_bytes: The size of the request.
             sent_bytes: The size of the response.

@@ -44,7 +44,8 @@ def _unescaped(field: bytes) -> bytes:
 
 
 def xattr_errno(path: Path, name: str) -> int:
-    """Reads an extended attribute, which the kernel never caches, and returns the errno or 0."""
+    """Reads an extended attribute, and returns the errno or 0. The read always reaches the mount's
+    process, because the kernel does not cache extended attributes."""
     try:
         os.getxattr(path, name)
     except OSError as error:

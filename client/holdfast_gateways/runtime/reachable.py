@@ -18,7 +18,8 @@ def if_served(cluster: Cluster, volume: VolumeInfo, read: Callable[[], _Result])
     status = cluster.sharing(volume.name).status()
     try:
         return None if status.is_cut_off or status.problem else read()
-    except Unavailable:  # The link has only just failed, or the home has stopped serving it.
+    except Unavailable:
+        # The home site has just become unreachable, or has stopped serving the volume.
         if status.home == status.site:
             raise
         return None

@@ -21,7 +21,8 @@ _TEXT_BYTES_MAX = 1024
 
 
 class Refusal(NamedTuple):
-    """The fields by which refusals are grouped. Only `key_id` and `tenant` may be unverified."""
+    """A refused request. Equal ones are counted together. All fields except `key_id` and `tenant`
+    must come from a trusted source."""
 
     address: str = ""
     key_id: str = ""

@@ -1,8 +1,8 @@
-"""Runs the HTTP requests of each tenant in a process of its own, within one limit on memory.
+"""Runs each tenant's HTTP requests in a separate process, within a shared memory limit.
 
-A small file can make a parser allocate any amount, so the gateway itself parses neither a tenant's
-files nor its requests. A worker runs its calls side by side, so that they share caches and commits.
-Each call has its own socket, on which each side sends a line of JSON and then a body.
+A small file can make a parser allocate any amount of memory, so the gateway itself parses neither a
+tenant's files nor its requests. A worker runs its calls concurrently, so that they share caches and
+commits. Each call has its own socket, on which each side sends a line of JSON and then a body.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Caller:
 class _Worker:
     def __init__(self) -> None:
         self.control, self._theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        """Passes each call's socket to the worker. They queue here until it has started."""
+        """Passes each call's socket to the worker. The sockets queue here until it starts."""
         self.control.setblocking(False)
         self.calls = 0
         self.used_s = 0.0
@@ -104,8 +104,9 @@ class _Worker:
 class TenantWorkers:
     """The worker processes of one gateway, for one event loop.
 
-    A worker is killed above half of `memory_bytes`. When all together exceed the whole, idle ones
-    are killed first, then the largest. Workers share the handler's module and `libraries`.
+    A worker is killed if it uses over half of `memory_bytes`. If all workers together exceed
+    `memory_bytes`, idle ones are killed first, then the largest. The handler's module and
+    `libraries` are loaded only once for all workers.
     """
 
     def __init__(
@@ -140,9 +141,9 @@ class TenantWorkers:
     async def call(
         self, caller: Caller, facts: Facts, body: bytes
     ) -> AsyncIterator[tuple[Facts, Response]]:
-        """Yields the handler's facts, and its body as a response.
+        """Runs the handler in the tenant's worker, and yields the reply's JSON fields and body.
 
-        A large body stays in the worker until the client takes it. Raises the handler's errors, and
+        A large body stays in the worker until the client reads it. Raises the handler's errors, and
         OutcomeUnknown if the worker ends.
         """
         worker, token = self._worker_of(caller.tenant), self._token() if self._token else ""
@@ -199,7 +200,7 @@ class TenantWorkers:
             await asyncio.sleep(_WATCH_S)
             sizes = {tenant: worker.memory_bytes() for tenant, worker in self._workers.items()}
             total_bytes, share_bytes = sum(sizes.values()), self._memory_bytes // 2
-            # Kill workers over their share first, then the longest idle, then the largest.
+            # Kill the workers over their own limit first, then the longest idle, then the largest.
             order = sorted(
                 (
                     sizes[tenant] <= share_bytes,
@@ -281,7 +282,8 @@ def _described(error: Exception) -> tuple[str, str]:
     if not isinstance(error, HoldfastError):
         _LOG.error("request failed", exc_info=error)
         error = Internal("internal error in the gateway: see its log, and report the bug")
-    message = error.message.encode(errors="replace").decode()  # It may quote a file's bytes.
+    # The message may quote bytes of a file that are not valid UTF-8.
+    message = error.message.encode(errors="replace").decode()
     return error.code, shortened(message, _MESSAGE_BYTES_MAX)
 
 

@@ -63,7 +63,8 @@ class Worker:
             self._send(_REPORT)
 
     def wait_for_reply(self, timeout_s: float) -> bool:
-        """Returns whether no reply is outstanding. Raises what kept the worker from starting."""
+        """Waits for the worker's reply, and returns False on a timeout. Raises the worker's
+        start-up error, if it had one."""
         with suppress(EOFError, OSError):
             if self._is_asked and self._channel.poll(timeout_s):
                 self.name, self.values, failure = self._channel.recv()
@@ -96,7 +97,8 @@ class Worker:
 
 
 def _pipe() -> tuple[Connection, Connection]:
-    """Returns a channel whose first end has a timeout, as a worker may hang in mid-message."""
+    """Returns both ends of a channel. The supervisor's end, which is the first, has a timeout,
+    because a worker may hang in the middle of a message."""
     ours, theirs = socket.socketpair()
     for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
         ours.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", _TRANSFER_S, 0))

@@ -1,8 +1,8 @@
 """Runs a gateway until a signal stops it, as one process or as several that share its port.
 
-Several workers have a supervisor, which does not serve and has no threads, so that it can fork a
-replacement for one that hangs. The first worker also announces the gateway, and serves the metrics
-of all. If one worker exits by itself, they all do, so that the service manager notices.
+Several workers run under a supervisor process, which replaces any that hangs. It serves no requests
+and has no threads, so it can fork safely. The first worker also announces the gateway, and serves
+the metrics of all. If one worker exits by itself, they all do, so that the service manager notices.
 """
 
 from __future__ import annotations
@@ -82,14 +82,16 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
 
 @contextmanager
 def _reserved(address: str) -> Iterator[str]:
-    """Reserves a port, so that workers cannot share another gateway's. Yields the address."""
+    """Reserves a port, and yields the address. Workers listen with SO_REUSEPORT, so they could
+    otherwise share the port with another gateway by accident."""
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family) as reserving, socket.socket(socket.AF_UNIX) as claim:
         reserving.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             reserving.bind((host, port))
-            # The abstract socket also excludes a gateway that is starting, and not listening yet.
+            # The bind above succeeds if another gateway has reserved the port but does not listen
+            # yet. Binding this abstract socket fails in that case too.
             claim.bind(f"\0holdfast-gateway {reserving.getsockname()[:2]}")
         except OSError as error:
             raise Unavailable(f"cannot listen on {address}: {error.strerror}") from None
@@ -146,7 +148,8 @@ class _Supervisor:
         return Worker(self._create, self._config, self._workers, is_first=not index)
 
     def _answer_scrape(self) -> None:
-        """Sends the first worker the others' metrics. For a slow one, it sends older values."""
+        """Sends the other workers' metrics to the first worker. If a worker is slow to reply, its
+        previous values are sent."""
         first, *others = self._workers
         end_s = time.monotonic() + _REPORT_S
         for worker in others:

@@ -19,7 +19,7 @@ from holdfast_gateways.s3.protocol.xml_writer import element, fields
 from holdfast_kvstore.runtime.waiting import on_loop
 
 _UNAUTHORIZED_XML_BYTES_MAX = 256 << 10
-"""A larger XML body is read only after the access key is known to cover the bucket."""
+"""A larger XML body is read only once the key is known to have access to the bucket."""
 Result = TypeVar("Result")
 Opened = TypeVar("Opened", bound=AbstractContextManager[Any])
 
@@ -73,7 +73,8 @@ class Call:
         return self._client.volumes.run_async(self.bucket, lambda it: action(self.objects(it)))
 
     def objects(self, volume: Volume) -> Objects:
-        """Returns a volume's objects. Unsigned requests follow no links: ACLs are per object."""
+        """Returns a volume's objects. Unsigned requests do not follow symbolic links, because a
+        link's target has its own ACL."""
         return volume.objects if self.is_anonymous else volume.objects.following_links
 
     async def get_property(self, name: str) -> str:

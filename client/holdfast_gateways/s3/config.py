@@ -28,7 +28,7 @@ class S3Config:
     """What buckets report as their location. Signatures for any region are accepted."""
     connections_max: int = 1024
     anonymous_key: str = ""
-    """The id of the access key with which unsigned requests act, where a public ACL lets them."""
+    """The id of the access key that is used for unsigned requests, if a public ACL allows them."""
 
     def __post_init__(self) -> None:
         check_integer("connections_max", self.connections_max, 1, 65_536)

@@ -26,7 +26,7 @@ from holdfast_kvstore.runtime.http import Exchange, Response
 
 _REQUEST_ID = "x-amz-request-id"
 _EXCHANGES = "(sts)"
-"""The owner of the call slots of STS requests, which have no access key yet."""
+"""The tenant name under which STS requests take call slots, as they have no access key yet."""
 
 
 class S3Gateway(HttpGateway):
@@ -81,7 +81,7 @@ class S3Gateway(HttpGateway):
         found = translate(error) if isinstance(error, HoldfastError) else error
         assert isinstance(found, S3Error)
         subjects: dict[str, str | None] = {}
-        with contextlib.suppress(S3Error):  # The request itself may be what is malformed.
+        with contextlib.suppress(S3Error):  # Parsing the request fails again if it is malformed.
             subjects = _subjects_of(Request(record.exchange, self._s3.domains))
         request_id = record.headers[_REQUEST_ID]
         return found.code, found.response(record.exchange.path, request_id, subjects)
@@ -110,7 +110,8 @@ class S3Gateway(HttpGateway):
         return await operation.handler(call)
 
     async def _preflight(self, record: Record, request: Request) -> Response:
-        """Answers a CORS preflight. Only a presigned URL identifies the bucket's tenant."""
+        """Answers a CORS preflight. The bucket's rules can be checked only for a presigned URL,
+        because nothing else identifies the tenant."""
         record.operation = "Preflight"
         preflight, identity = cors.Preflight.of(request), None
         with contextlib.suppress(S3Error, Unauthenticated):

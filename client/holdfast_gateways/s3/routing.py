@@ -77,7 +77,8 @@ def operation(
 
 
 class Router:
-    """Routes each request to the matching operation that has the most selectors."""
+    """Finds a request's operation. If several match, it picks the one whose route requires the most
+    query parameters and headers."""
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         self._routes: dict[str, list[Operation]] = defaultdict(list)

@@ -56,7 +56,8 @@ def create(
     from holdfast_gateways.sql.daemon import SqlGateway
     from holdfast_gateways.sql.protocol import QueryLimits
 
-    # Checked here, since `holdfast init` and Helm parse the option on other machines.
+    # Check the directory here and not in the option's parser, because `holdfast init` and Helm run
+    # that parser on other machines.
     if spill_dir and not (spill_dir.is_dir() and os.access(spill_dir, os.W_OK)):
         raise ConfigInvalid(f"--spill-dir {spill_dir} is not a directory that this user can write")
     limits = QueryLimits(

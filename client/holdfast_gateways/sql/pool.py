@@ -117,7 +117,7 @@ class WorkerPool:
         self._idle: list[_Worker] = []
         self._busy: dict[_Worker, _Call] = {}
         self._living: set[_Worker] = set()
-        """The workers that may still run. A killed worker locks its directory until it exits."""
+        """The workers that have not exited yet. Even a killed one keeps its directory locked."""
         self._removing = Lock()
         self._stopping = Event()
         self._is_probed = False

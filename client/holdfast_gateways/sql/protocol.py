@@ -4,8 +4,9 @@ The server sends a `Job`. The worker then sends frames, each a kind followed by 
 `DONE`. The server answers each `PULL` with a frame: `MESSAGE`, or `DONE` after the last request. If
 the caller has cancelled its upload, the server kills the worker instead.
 
-A call that runs out of memory is retried in a new worker, with settings that spill, provided that
-it has not replied yet, and that the worker has sent `RETRY` and no `NO_RETRY` after it.
+A worker allows a retry with `RETRY`, and forbids it again with `NO_RETRY`. If a call runs out of
+memory before it has replied and a retry is allowed, it is rerun in a new worker that spills to
+disk.
 """
 
 from __future__ import annotations

@@ -23,7 +23,8 @@ def claim(root: str) -> Path:
     """Returns a new directory for this process. Raises OSError."""
     made = Path(tempfile.mkdtemp(prefix=f".{_PREFIX}", dir=root)).resolve()
     fcntl.flock(os.open(made, os.O_RDONLY), fcntl.LOCK_EX)
-    # `sweep` ignores the name with a dot, so it never sees the directory unlocked.
+    # Remove the leading dot only now. `sweep` skips such names, so it never sees a new directory
+    # before it is locked.
     return made.rename(made.with_name(made.name[1:]))
 
 

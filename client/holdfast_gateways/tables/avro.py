@@ -59,9 +59,10 @@ class CheckedDecoder(BinaryDecoder):
 
 
 class LocationReader:
-    """Finds the locations in manifests and their lists. Its limits apply to all files together.
+    """Finds the file locations in manifests and manifest lists, within limits on time and memory.
 
-    It exists because pyiceberg's reader has no limits, and is safe only in a killable process.
+    The limits apply to all files together. pyiceberg's reader has none, so it is safe only in a
+    process that can be killed.
     """
 
     def __init__(self) -> None:
@@ -127,7 +128,8 @@ class LocationReader:
                 self._read_value(decoder, kind[decoder.read_int()], field)
             case {"type": "record"}:
                 for each in kind["fields"]:
-                    # A partition's fields are named after the user's columns.
+                    # Ignore the names of a partition's fields. They come from the user's columns,
+                    # and could equal one of `_LOCATION_FIELDS`.
                     name = "" if field == "partition" else each["name"]
                     self._read_value(decoder, each["type"], name)
             case {"type": "array"}:

@@ -297,7 +297,7 @@ class Compaction:
 
         if layout(state.metadata) != layout(self._metadata):
             raise ConditionFailed("another writer has changed the table's definition")
-        # If the starting snapshot has expired, `_changes` checks that its files are still there.
+        # An expired starting snapshot is no conflict. `_changes` checks that its files still exist.
         start = self._metadata.current_snapshot_id
         is_ancestor = any(it.snapshot_id == start for it in main_branch(state.metadata))
         if not is_ancestor and any(it.snapshot_id == start for it in state.metadata.snapshots):

@@ -46,7 +46,8 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
             _check_truncation(rows, name, field.transform.width)
         if name in rows.column_names and field.transform == IdentityTransform():
             values = rows[name]
-            if is_float:  # pyiceberg would put each zero into the partitions of both signs.
+            # Turn -0.0 into 0.0, or pyiceberg would write each zero to the partitions of both.
+            if is_float:
                 unsigned = pc.add(values, pa.scalar(0, values.type))
                 rows = rows.set_column(rows.column_names.index(name), rows.field(name), unsigned)
             elif values.type in _TEXTS and _longest(values) > _PATH_VALUE_BYTES_MAX:

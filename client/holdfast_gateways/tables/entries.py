@@ -42,15 +42,16 @@ class Pointer(Entry):
 
     metadata: str
     directory: str
-    """The path of the table's location, which decides what vended keys cover and a purge deletes.
-    It overrides the location in the metadata file, because a vended key can rewrite that file."""
+    """The path of the table's location. It decides what vended keys can access, and what a purge
+    deletes. It overrides the location in the metadata file, because a vended key can rewrite that
+    file."""
     origins: list[str]
     """The volumes in which the table was written."""
 
     @model_validator(mode="after")
     def _check(self) -> Pointer:
-        """Requires the metadata file to be inside `directory`. A writer can thus name only a
-        directory in which it may write."""
+        """Requires the metadata file to be inside `directory`. Whoever writes a pointer can thus
+        claim only a directory in which they have write access."""
         if not self.directory or not self.metadata.startswith(f"{self.directory}/"):
             raise ValueError("the metadata file is outside the directory")
         return self

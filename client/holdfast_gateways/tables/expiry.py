@@ -45,7 +45,7 @@ def expire_snapshots(warehouse: Warehouse, name: Identifier) -> tuple[int, float
         created = {it.snapshot_id: float(it.timestamp_ms) for it in metadata.snapshots}
         refs, ends = _ends(metadata, created)
         if min([math.inf, *refs.values(), *ends.values()]) < now:
-            # Confirm with the cluster's times, so that one wrong clock cannot expire a snapshot.
+            # Recheck with the cluster's clock, so that one wrong clock cannot expire a snapshot.
             created, now = created | dict(_stored_ms(state)), now_ms(state)
             refs, ends = _ends(metadata, created)
         expired = [snapshot_id for snapshot_id, end in ends.items() if end < now]
@@ -80,8 +80,9 @@ def _ends(
 ) -> tuple[dict[str, float], dict[int, float]]:
     """Returns the time in milliseconds until which each ref, and each snapshot, is retained.
 
-    A snapshot ages from when its successor was made, not from its own time as in Java. Otherwise
-    the first change after a quiet week could not be undone.
+    A snapshot's age counts from the creation of its successor. Java counts from the snapshot's own
+    creation. With that rule, the first change after a quiet week could not be undone, because the
+    snapshot before it would expire at once.
     """
     age_ms = properties.number(metadata, properties.SNAPSHOT_AGE_MS, math.inf)
     ref_age_ms = properties.number(metadata, properties.REF_AGE_MS, math.inf)

@@ -1,7 +1,7 @@
 """Runs the maintenance of Iceberg tables in the background of the catalog and the SQL gateway.
 
 A gateway has no key of its own. A table is maintained with the key that last committed to it, which
-stays in memory while work is pending. Passes run one at a time.
+stays in memory while work is pending. A pass maintains one table, and passes run one at a time.
 """
 
 from __future__ import annotations

@@ -76,7 +76,8 @@ class Namespaces(BaseCatalog):
             self.volume.delete(marker_of(levels), missing_ok=True)
             if self._is_empty(levels):
                 return
-            self.volume.put(marker_of(levels), marker.encode())  # An entry appeared meanwhile.
+            # Restore the marker, because a table or namespace was created meanwhile.
+            self.volume.put(marker_of(levels), marker.encode())
         raise NamespaceNotEmptyError(f"Namespace {'.'.join(levels)} is not empty")
 
     def list_namespaces(self, namespace: str | Identifier = ()) -> list[Identifier]:
@@ -119,8 +120,8 @@ class Namespaces(BaseCatalog):
     def _inside(self, levels: Identifier, may_be_root: bool = False) -> Iterator[None]:
         """Wraps the creation of an entry in a namespace, which may race with the namespace's drop.
 
-        The creation and the drop both check again after their write. One sees the other and
-        restores the marker, so no table is left in a namespace that does not exist.
+        Both operations check again after their write. At least one of them sees the other's write
+        and restores the namespace's marker, so no table is left in a namespace that does not exist.
         """
         if may_be_root and not levels:
             yield

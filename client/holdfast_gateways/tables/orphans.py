@@ -125,7 +125,7 @@ def _check_unshared(state: TableState, files: list[Entry]) -> None:
     """Raises SharedFilesError if the folders hold the metadata of any other table."""
     own = OwnFiles(state)
     for file in files:
-        # A table in another subfolder is safe, because no file there is ever deleted.
+        # Ignore tables in other subfolders, because orphan removal deletes nothing there.
         if file.path.endswith(METADATA_SUFFIXES) and own.is_in_folders(file.path):
             with suppress(NotFound):
                 head = own.volume.get(file.path, length=_HEAD_BYTES)
@@ -146,7 +146,8 @@ def _in_volume_snapshots(
             if (old := frozen.state_of(name)).metadata.table_uuid == state.metadata.table_uuid:
                 yield old
                 continue
-        if frozen.volume.exists(state.directory):  # The table had another name.
+        # The table may have had another name in that snapshot.
+        if frozen.volume.exists(state.directory):
             yield from _sharing_tables(frozen, name, state)
 
 

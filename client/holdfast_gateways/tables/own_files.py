@@ -25,8 +25,9 @@ have one too, but Spark writes them without Iceberg."""
 class OwnFiles(VolumeFileIO):
     """A `FileIO` that opens only files that Iceberg's writers have put in the table's location.
 
-    A table's writer can name any file in a manifest, and maintenance may run with a stronger key.
-    Maintenance must not copy such a file to where that writer, or other readers, can read it.
+    A table's writer can name any file in a manifest, and maintenance may run with a key that has
+    more rights. Without this restriction, compaction could copy a file that the writer may not read
+    into the table.
     """
 
     def __init__(self, state: TableState) -> None:

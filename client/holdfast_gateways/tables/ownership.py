@@ -1,7 +1,7 @@
 """Decides which files are a table's own, and so are deleted when it is purged or moved.
 
-A pointer's writer can name any table's files in it, and the key that purges or moves the table may
-be stronger than that writer's.
+Whoever writes a table's pointer can make it name another table's files. Without these checks, a
+purge or move by a key with more rights would delete those files.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ class _Warehouse(Protocol):
 
 
 class Neighbors:
-    """The other readable tables in the namespaces around a table's name and around its location."""
+    """The other tables that the key can read, in the namespaces that contain a table's name or its
+    location."""
 
     def __init__(self, warehouse: _Warehouse, name: Identifier, state: TableState) -> None:
         self._warehouse, self._state = warehouse, state
@@ -76,8 +77,9 @@ class Neighbors:
             return set()  # Another table shares the files.
         if directory.endswith(f"{suffix_of(metadata.table_uuid)}/") and not self._shares_directory:
             return {directory}
-        # The directory may hold other files, so delete only where the pointer's writer has proved
-        # that it can write: beside the metadata file.
+        # The directory may hold other files. So delete only in the metadata file's folder, where
+        # the pointer's author evidently has write access, or in the whole directory if that folder
+        # is its `metadata/`.
         folder = state.io.path_of(state.metadata_location).rpartition("/")[0] + "/"
         within = directory if folder == f"{directory}metadata/" else folder
         paths = {path for path in _files_of(state) if path.startswith(within)}

@@ -86,7 +86,8 @@ def of_new_table(wanted: Mapping[str, str], schema: Schema) -> dict[str, str]:
 
 
 def outgrows_default_count(old: TableMetadata, new: TableMetadata) -> bool:
-    """Returns whether a commit asks for a longer history, which the default count would cut."""
+    """Returns whether a commit sets a longer retention time while the table still has the default
+    limit on the number of snapshots, which would expire them too early."""
     return (
         old.properties.get(SNAPSHOTS_MAX) == str(_SNAPSHOTS_OF_NEW_TABLES)
         and old.properties.get(SNAPSHOT_AGE_MS) != new.properties.get(SNAPSHOT_AGE_MS)
@@ -108,7 +109,7 @@ def number(metadata: TableMetadata, name: str, default: float) -> float:
 
 
 def is_tidied(metadata: TableMetadata) -> bool:
-    """Returns whether the table allows snapshots to expire, and files to be deleted, by itself."""
+    """Returns whether the table allows automatic expiry of snapshots and deletion of files."""
     return flag(metadata, GC_ENABLED, True) and flag(metadata, MAINTENANCE_ENABLED, True)
 
 

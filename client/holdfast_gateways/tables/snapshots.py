@@ -44,7 +44,7 @@ class SnapshotWriter:
         """Writes the manifests of one spec. Entries of `old` in `removed` are marked deleted."""
         metadata, manifests = self._metadata, []
         new = [m.ManifestEntry.from_args(data_file=it) for it in added]
-        new_ids = set(map(id, new))  # A table can list one path twice.
+        new_ids = set(map(id, new))  # Compare by identity, because a table can list one path twice.
         entries = sorted([*new, *old], key=lambda it: repr(it.data_file.partition))
         layout = metadata.format_version, metadata.specs()[spec_id], metadata.schema()
         for start in range(0, len(entries), MANIFEST_ENTRIES):

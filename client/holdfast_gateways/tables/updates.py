@@ -77,7 +77,8 @@ def updated(
     if base is not None and SNAPSHOTS_MAX not in named and outgrows_default_count(base, new):
         others = {name: it for name, it in new.properties.items() if name != SNAPSHOTS_MAX}
         new = new.model_copy(update={"properties": others})
-    # A replacement that began before other commits must not lower the last sequence number.
+    # A commit that replaces the table may have begun before other commits. It must not lower the
+    # last sequence number.
     last = getattr(start, "last_sequence_number", 0)
     if last > getattr(new, "last_sequence_number", 0):
         return new.model_copy(update={"last_sequence_number": last})
@@ -85,7 +86,7 @@ def updated(
 
 
 def _completed(base: TableMetadata, updates: Iterable[Any]) -> Iterator[Any]:
-    """Does what a Java client does before it sends a commit, and pyiceberg leaves out."""
+    """Completes the updates as a Java client would before it sends them. pyiceberg does not."""
     added = set()
     for update in updates:
         match update:
@@ -108,7 +109,8 @@ def _completed(base: TableMetadata, updates: Iterable[Any]) -> Iterator[Any]:
 
 
 def _renumbered(base: TableMetadata, updates: Iterable[Any]) -> Iterator[Any]:
-    """Reuses the id of an equal schema, spec or order, and replaces an id that is taken."""
+    """Adjusts the ids of added schemas, partition specs and sort orders. One that the table already
+    has keeps its existing id. One whose id is taken gets a new id."""
     known = {name: list(getattr(base, name)) for _, name, _ in _ADDED.values()}
     last_added: dict[str, int] = {}
     for update in updates:

@@ -189,7 +189,8 @@ class Warehouse(Namespaces):
         return TableState(metadata, io.location_of(path), io)
 
     def rename(self, source: Identifier, target: Identifier) -> None:
-        """Renames a table. If its files lie in its namespace, they follow it to another one."""
+        """Renames a table. If it moves to another namespace and its files are in the old
+        namespace's directory, the files move too."""
         if not self.table_exists(source):
             raise _no_such_table(source)
         if source == target:
@@ -343,7 +344,8 @@ class Warehouse(Namespaces):
         return TableState(new, io.location_of(path), io, entry.etag)
 
     def _delete_unlogged(self, name: Identifier, base: TableState, new: TableState) -> None:
-        """Deletes the metadata files that have left the log, if the table asks or is busy."""
+        """Deletes the metadata files that have dropped out of the metadata log, if a table property
+        asks for that or the table has more than `_BUSY_SNAPSHOTS` snapshots."""
         metadata, enabled = new.metadata, TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED
         if settings.flag(metadata, enabled, False):
             paths = _logged(base.metadata, new) - _logged(metadata, new)
@@ -355,7 +357,8 @@ class Warehouse(Namespaces):
             and settings.is_tidied(metadata)
             and not self.volume.exists(new.directory + ownership.REGISTERED)
         ):
-            # The search for a twin table is slow, so a whole log of files is deleted at once.
+            # The check for another table that shares these files is slow. So delete rarely, and
+            # then as many files as the whole log holds.
             paths, may_be_shared = _logged(base.metadata, new) - _logged(metadata, new), True
             with suppress(NotFound):
                 paths |= _logged(read_metadata(self.volume, max(paths)), new) if paths else set()

@@ -137,7 +137,8 @@ class Rebase:
         manifests = manifests_of(snapshot, self._base.io)
         added_ids = {it.snapshot_id for it in self._added}
         for manifest in (it for it in manifests if it.added_snapshot_id in added_ids):
-            # A later snapshot's manifests may hold the old numbers of an earlier one's files.
+            # Refuse several snapshots with deletes: a later snapshot's manifests may record the old
+            # sequence numbers of an earlier one's files, which are not shifted.
             if manifest.content == ManifestContent.DELETES and len(self._added) > 1:
                 raise _conflict()
             if manifest.min_sequence_number == manifest.sequence_number:

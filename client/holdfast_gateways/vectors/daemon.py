@@ -29,7 +29,7 @@ WORKER_MEMORY_BYTES = 8 << 30
 _BODY_BYTES_MAX = 20 << 20
 _BODIES_BYTES = 512 << 20
 _SMALL_BODY_BYTES = 128 << 10
-"""A body up to this size needs no reserved memory, as a connection may buffer as much anyway."""
+"""A body up to this size needs no reserved memory: any connection can buffer that much."""
 _PROVEN_MAX = 4096
 _CACHE_VARIABLE = "HOLDFAST_VECTOR_CACHE_MIB"
 _LANCE_SETTINGS = {
@@ -38,7 +38,7 @@ _LANCE_SETTINGS = {
     "LANCE_FTS_NUM_SHARDS": 1,
     "LANCE_FTS_PARTITION_SIZE": 256,
 }
-"""Lance's settings. Batches are small, because queries queue behind those of an index build."""
+"""Lance's settings. Batches are small, because a query waits for the batches of an index build."""
 _ERRORS = (
     (errors.Unauthenticated | errors.PermissionDenied, 403, "AccessDeniedException"),
     (errors.NotFound, 404, "NotFoundException"),
@@ -111,7 +111,8 @@ class VectorGateway(HttpGateway):
 
     async def _run(self, record: Record, signature: _Signature, key: KnownKey) -> Response:
         exchange, held = record.exchange, record.held
-        # Until the body is read and verified, anyone could be claiming this key's id.
+        # Until the body is verified, anyone could be claiming this key's id. So a sender without an
+        # earlier valid signature gets separate limits, and cannot use up those of the tenant.
         sender = (key.id, exchange.host)
         owner = key.tenant if sender in self._proven else f"{key.tenant} (claimed)"
         await self._body_slots.take(owner)
@@ -153,7 +154,8 @@ class VectorGateway(HttpGateway):
 
 
 def size_caches(memory_bytes: int) -> int:
-    """Sets the workers' environment, and returns their memory. A tenant's cache gets a quarter."""
+    """Sets the workers' environment variables, and returns the memory for all workers. By default,
+    each tenant's cache gets a quarter of it."""
     cache_mib = os.environ.get(_CACHE_VARIABLE, "")
     cache_bytes = int(cache_mib) << 20 if cache_mib.isdecimal() else 0
     memory_bytes = memory_bytes or max(WORKER_MEMORY_BYTES, 4 * cache_bytes)

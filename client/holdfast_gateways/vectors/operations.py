@@ -44,7 +44,6 @@ class Fields:
                 raise InvalidArgument(f"Holdfast does not support {name}")
 
     def get(self, name: str, kind: type, default: Any = ...) -> Any:
-        """Returns a field, which is required unless it has a default."""
         value = self._content.get(name)
         if value is None and default is not ...:
             return default
@@ -66,7 +65,6 @@ class Fields:
         return found
 
     def text_search(self) -> dict[str, str | None]:
-        """Returns the language of each key in `textSearchConfigurations`."""
         return self.by_metadata_key("textSearchConfigurations", "language", None)
 
     def floats(self, name: str) -> list[float]:
@@ -87,7 +85,8 @@ class Call(Fields):
         self.client, self.cluster, self._region = client, client.cluster, region
 
     def arn(self, bucket: str, index: str = "") -> str:
-        """Returns the ARN of a bucket or an index. Its account is a dummy, as keys name tenants."""
+        """Returns the ARN of a bucket or an index. The account id is all zeros, because the
+        access key identifies the tenant."""
         path = f"{bucket}/index/{index}" if index else bucket
         return f"arn:aws:s3vectors:{self._region}:000000000000:bucket/{path}"
 

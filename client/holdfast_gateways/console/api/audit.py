@@ -14,15 +14,15 @@ _FILTERS = ("tenant", "category", "outcome", "actor", "subject", "action", "volu
 
 
 def page(call: Call) -> object:
-    """Returns the newest matching records before the cursor. It also names the audit logs that have
-    evicted records which might have matched."""
+    """Returns the newest matching records before the cursor. The result also lists the audit logs
+    whose evicted records might have matched."""
     log, arguments = call.client.audit, call.arguments
     filters: dict[str, Any] = {name: arguments.text(name).strip() for name in _FILTERS}
     if seconds := arguments.seconds("since"):
         filters["since_ms"] = max(1, round(time.time() - seconds) * 1000)
     cursor, end_s = arguments.number("cursor"), time.monotonic() + _SEARCH_S
     records: list[object] = []
-    while True:  # A page may be short although older records match.
+    while True:  # A page can be short even if more records match, so fetch several.
         found = log.page(cursor=cursor, newest_first=True, limit=_RECORDS - len(records), **filters)
         records += found.records
         cursor = found.cursor

@@ -36,7 +36,7 @@ def describe(call: Call) -> object:
 def model_of(space: pb.SpaceInfo) -> str:
     """Returns a label that all spaces of one model share, such as those of its KV shards.
 
-    Most engines identify a model by its weights, and have only its type in the space's name.
+    The fingerprint is tried first, because the name of a space usually has only the model's type.
     """
     named = _ENGINE_NAME.fullmatch(space.name)
     if named is None or not space.fingerprint.startswith("sha256:"):

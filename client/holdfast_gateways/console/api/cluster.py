@@ -42,7 +42,8 @@ def _activity(admin: AdminClient) -> activity_pb2.ActivityReply | None:
     try:
         return admin.activity(history_after_ms=0)
     except HoldfastError as error:
-        if error.retryable or isinstance(error, Unsupported):  # An election, or an upgrade.
+        # During an election or an upgrade, the cluster cannot report its activity.
+        if error.retryable or isinstance(error, Unsupported):
             return None
         raise
 

@@ -13,8 +13,8 @@ from holdfast_kvstore.sql.sql_values import rows_of, spreadsheet_lines, text_of
 _ROWS_MAX = 200
 _BYTES_MAX = 4 << 20
 _VALUES_MAX = 1 << 20
-"""The most values to convert to text. `_BYTES_MAX` alone would admit too many nulls and booleans,
-because they take almost no space."""
+"""The most values to convert to text. `_BYTES_MAX` does not limit their number well, because nulls
+and booleans take almost no space."""
 _NAME_CHARACTERS_PER_VALUE = 16
 _CELL_MAX = 1000
 _DEADLINE_S = 50.0
@@ -22,9 +22,10 @@ _DEADLINE_S = 50.0
 
 
 def run(call: Call) -> object:
-    """Returns the first rows of the result as text, because JavaScript rounds large integers.
+    """Runs a statement. Returns its first rows as text, because JavaScript rounds large integers.
 
-    A complete result also comes as a file, so that a download never runs a statement again.
+    If the result is complete, the reply also contains it as a spreadsheet file. The browser can
+    then save the result without running the statement again.
     """
     stats, started_s = SqlStats(), time.monotonic()
     result = call.cluster.sql(

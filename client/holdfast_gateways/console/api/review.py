@@ -44,7 +44,7 @@ def _row(change: Difference) -> dict[str, object]:
 def patch(call: Call) -> object:
     """Returns the change of one file as git would print it. `source` is its earlier path."""
     path, source = call.arguments.text("path"), call.arguments.text("source")
-    # The diff reports a moved directory only if it covers both the old and the new path.
+    # A moved directory appears in the diff only if `paths` includes its old and its new path.
     tops = [_top(it, other) for it, other in ((path, source or path), (source or path, path))]
     diff = call.cluster.volume(call.arguments.text("volume")).diff(paths=tops)
     for change in islice(diff, _PAGES_MAX * _DIFFERENCES):
@@ -64,7 +64,7 @@ def _top(path: str, other: str) -> str:
 
 
 def merge(call: Call) -> object:
-    """Merges the reviewed state. Conflicts are returned, not raised, so the page can list them."""
+    """Merges a clone as it was reviewed. Returns any conflicts, so that the page can list them."""
     arguments = call.arguments
     prefer: Any = arguments.text("prefer") or None  # `merge` validates the value.
     try:

@@ -11,7 +11,7 @@ _GROUPS_MAX = 100
 
 
 def list_topics(call: Call) -> object:
-    """Returns the topics that the key covers."""
+    """Returns the topics that the session's key has access to."""
     return plain(call.cluster.streams.describe_all())
 
 

@@ -9,7 +9,7 @@ from holdfast_kvstore.streams.settings import table_path
 
 _BYTES_MAX = 4 << 20
 _DEADLINE_S = 25.0
-"""Two statements must fit into the browser page's timeout of one minute."""
+"""The time limit of a statement. A request runs up to two, and the page waits for one minute."""
 _TABLES = """SELECT table_catalog AS volume, table_schema AS namespace, table_name AS name
 FROM information_schema.tables WHERE table_type = 'TABLE'"""
 _SNAPSHOTS = """SELECT CAST(snapshot_id AS TEXT) AS id, CAST(committed_at AS BIGINT) AS time_ms,

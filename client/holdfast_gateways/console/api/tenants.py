@@ -35,7 +35,7 @@ def create(call: Call) -> object:
 
 
 def set_quotas(call: Call) -> None:
-    """Sets a tenant's quota on each data node, and that of its volumes."""
+    """Sets a tenant's quota on each data node, and the quota for its volumes."""
     arguments, name = call.arguments, call.arguments.text("name")
     limit_bytes, quota_bytes = arguments.size("limit_bytes"), arguments.size("quota_bytes")
     quota_files = arguments.number("quota_files")

@@ -21,7 +21,7 @@ def _volume(call: Call) -> Volume:
 
 
 def list_all(call: Call) -> object:
-    """Returns the volumes that the key covers."""
+    """Returns the volumes that the session's key has access to."""
     return plain(call.cluster.describe_volumes())
 
 
@@ -72,7 +72,7 @@ def _as_text(data: bytes, is_cut: bool) -> str | None:
 
 
 def download_link(call: Call) -> object:
-    """Returns a link for the browser, which cannot send the CSRF token when it downloads."""
+    """Returns a one-time download link. A browser cannot send the CSRF token with a download."""
     volume, path = _volume(call), call.arguments.text("path")
     if volume.stat(path).is_dir:
         raise IsADirectory(f"{path!r} is a directory: download it with `holdfast cp -r`")

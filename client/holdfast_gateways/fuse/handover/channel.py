@@ -15,7 +15,7 @@ _DESCRIPTORS_AT_ONCE = 250
 
 
 def address_of(device: str, path: Path | None) -> str:
-    """Returns `path`, or else an abstract address for the mount with this `major:minor`."""
+    """Returns `path`, or else an abstract socket address that contains the mount's `device`."""
     return f"\0holdfast-mount-{device}" if path is None else str(path)
 
 

@@ -57,8 +57,8 @@ def take_over(
 ) -> Connection:
     """Returns once this process serves the mount, and its predecessor has ended.
 
-    If this raises, the predecessor goes on. The caller must then exit without closing anything.
-    It may be killed without harm until `on_ready` is called.
+    If this function raises, the predecessor keeps serving, and the caller must exit without closing
+    anything. Until `on_ready` is called, killing this process does not harm the mount.
     """
     with socket.socket(socket.AF_UNIX) as peer:
         channel = Channel(peer)
@@ -87,7 +87,7 @@ def take_over(
 
 @contextlib.contextmanager
 def probing(mount_point: Path) -> Iterator[None]:
-    """Keeps sending requests to the mount, because its serving threads can pause only after one.
+    """Keeps sending requests to the mount, because its threads can pause only after a request.
 
     A child process sends them, because a process that waits for its own reply cannot be killed.
     """
@@ -97,7 +97,8 @@ def probing(mount_point: Path) -> Iterator[None]:
         yield
     finally:
         probe.kill()
-        Thread(target=probe.communicate, daemon=True).start()  # It may exit only after a reply.
+        # Wait in the background, because the child may not exit until its request is answered.
+        Thread(target=probe.communicate, daemon=True).start()
 
 
 def _ask(peer: socket.socket, address: str, terms: pb.Terms) -> tuple[pb.MountState, list[int]]:
@@ -120,8 +121,9 @@ def _ask(peer: socket.socket, address: str, terms: pb.Terms) -> tuple[pb.MountSt
 class _Replay:
     """Starts a session on a socket, and sends it the requests that the kernel will not repeat.
 
-    These are `FUSE_INIT`, and those that wait for a lock. The session then handles them like its
-    own, and passes their interrupts on. Nothing may reply to them before `switch_to_device`.
+    These are `FUSE_INIT` and the requests that wait for a lock. The session handles them as if the
+    kernel had sent them, so they can still be interrupted. The mount must not reply to them before
+    `switch_to_device`.
     """
 
     def __init__(self, state: pb.MountState, device: int, start: Start) -> None:

@@ -38,7 +38,7 @@ class Api:
     versions: range
     handler: Callable[[Call, Request], Awaitable[Response | None]]
     retriable: ErrorCode = ErrorCode.request_timed_out
-    """The code after which clients send the request again."""
+    """The error code for a transient failure, which makes clients retry the request."""
     bytes_max: int = 1 << 20
     has_error_code: bool = False
     """Whether the response can report an error that the handler raises."""
@@ -49,7 +49,7 @@ class Api:
 
 
 async def api_versions(call: Call, request: Request) -> Response:
-    """Lists the APIs, unless the client has expected another broker at this address."""
+    """Lists the APIs. Raises KafkaError if the client expects another broker at this address."""
     software = getattr(request, "client_software_name", None)
     if software is not None:
         if not all(map(_SOFTWARE.fullmatch, (software, request.client_software_version))):

@@ -22,7 +22,8 @@ _Places = tuple[tuple[object, tuple[int, ...]], ...]
 
 
 async def commit(call: Call, request: Request) -> Response:
-    """Stores offsets from a member of the current generation, or from anyone in an empty group."""
+    """Stores a group's offsets. The sender must be a member of the group's current generation,
+    unless the group is empty."""
     offsets = {
         (topic.name, it.partition_index): (it.committed_offset, it.committed_metadata or "")
         for topic in request.topics
@@ -57,9 +58,9 @@ def _store(
 async def _check_member(call: Call, request: Request) -> None:
     """Raises KafkaError unless the sender may commit offsets.
 
-    Any gateway accepts a commit from a member that is in the group's stored membership. It does not
-    redirect the commit to the coordinator, because librdkafka would close its connection, and can
-    then reconnect in a loop. Heartbeats tell members that the coordinator has moved.
+    Any gateway accepts a commit from a member that is in the group's stored membership. A redirect
+    to the coordinator would make librdkafka close its connection, and possibly reconnect in a loop.
+    Members learn from heartbeat responses that the coordinator has moved.
     """
     name, generation = request.group_id, request.generation_id_or_member_epoch
     coordinator = call.broker.coordinator
@@ -75,7 +76,7 @@ async def _check_member(call: Call, request: Request) -> None:
 
 
 class MergedCommits:
-    """Consecutive commits of one connection, merged into one request in which the last one wins.
+    """Merges consecutive commits of one connection. The last offset of each partition wins.
 
     Commits are merged only if that cannot change the outcome of any of them.
     """
@@ -124,7 +125,7 @@ class MergedCommits:
                 "topics": [
                     {**topics[key], "partitions": [results[key, it] for it in partitions]}
                     for key, partitions in places
-                    # Two ids may resolve to the same name, and then only one has an entry.
+                    # If two ids resolve to one name, the response lists only one of them.
                     if partitions and key in topics
                 ]
             }

@@ -64,8 +64,8 @@ async def find_coordinator(call: Call, request: Request) -> Response:
             return node_of(call.broker.peers.coordinator_of(call.tenant, key))
         error = KafkaError(ErrorCode.invalid_request, "only groups have coordinators")
         if kind == _TRANSACTION:
-            # librdkafka keeps retrying after any code but this one. The Java client gets a
-            # different code, because it would hide the error message of this one.
+            # librdkafka stops retrying only at this code. The Java client would hide the error
+            # message that comes with it, so that client gets UNSUPPORTED_VERSION.
             code = ErrorCode.transactional_id_authorization_failed
             is_java = call.session.client_software == "apache-kafka-java"
             error = KafkaError(ErrorCode.unsupported_version if is_java else code, NO_TRANSACTIONS)
@@ -190,7 +190,8 @@ async def list_groups(call: Call, request: Request) -> Response:
         scope: tuple[str, ...] = ()
         for name, parts in topics.items():
             with suppress(PermissionDenied):
-                # `streams.groups` returns only groups that the key may use.
+                # A name in `found` needs no permission check, because `streams.groups` returns only
+                # groups that the key may use. One check is still needed to get `scope`.
                 if not scope or name not in found:
                     scope = cluster.streams.check_group(name)
                 if usable := [group for group, names in parts if covers(scope, names)]:

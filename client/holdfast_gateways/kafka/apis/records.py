@@ -41,8 +41,8 @@ async def produce(call: Call, request: Request) -> Response | None:
         for partition in topic.partition_data
     ]
     order = call.session.batch_order
-    # Identify each topic by its id if it has one. The topic gets a made-up name whenever the
-    # lookup of the id has failed.
+    # Identify each topic by its id if it has one. Its name can vary between requests, because
+    # `with_topic_ids` makes up a name whenever the lookup of the id fails.
     arrivals = [
         order.arrive(getattr(topic, "topic_id", None) or topic.name, it.index, it.records or 0)
         if call.version >= 3
@@ -71,7 +71,8 @@ async def produce(call: Call, request: Request) -> Response | None:
 
 
 def _refusal(call: Call, request: Request, batch: memoryview | int) -> Response | None:
-    """Returns the error for a batch, if any. An int is the size of one dropped as too large."""
+    """Returns the error for a batch, if any. A batch that was dropped as too large is passed as an
+    int, which is its size."""
     if getattr(request, "transactional_id", None) is not None:
         error = KafkaError(ErrorCode.transactional_id_authorization_failed, NO_TRANSACTIONS)
     elif request.acks not in (-1, 0, 1):
@@ -122,8 +123,8 @@ def _appended(call: Call, outcome: Appended | Exception) -> Response:
 
 
 async def _finished(future: asyncio.Future[Any]) -> Any:
-    """Awaits a flush, even if the task is cancelled. The request's memory thus stays reserved for
-    as long as the flush uses it."""
+    """Awaits `future` even if the task is cancelled. The request's memory thus stays reserved until
+    its batches have been written."""
     try:
         return await asyncio.shield(future)
     except asyncio.CancelledError:
@@ -219,7 +220,8 @@ async def list_offsets(call: Call, request: Request) -> Response:
         if counts[topic, index] > 1:
             raise KafkaError(ErrorCode.invalid_request)
         found = locate(cluster, topic, index, item.timestamp)
-        if call.version == 0:  # Version 0 cannot say that no record is new enough.
+        # Version 0 cannot report that no record was found, so return the partition's end.
+        if call.version == 0:
             found = found or locate(cluster, topic, index, _LATEST)
             return {"old_style_offsets": [found[0]] if found and item.max_num_offsets > 0 else []}
         return {"offset": found[0], "timestamp": found[1]} if found else {}
@@ -254,7 +256,7 @@ async def delete(call: Call, request: Request) -> Response:
 
 
 async def init_producer_id(call: Call, request: Request) -> Response:
-    """Gives an idempotent producer a new id, also if it asks for a new epoch of its old one."""
+    """Gives an idempotent producer a new id, even if it asks only for a new producer epoch."""
     try:
         if request.transactional_id:
             raise KafkaError(ErrorCode.transactional_id_authorization_failed)
@@ -274,7 +276,8 @@ def by_topic(items: Iterable[Sequence[Any]], results: Iterable[Response]) -> lis
     topics: dict[str, list[Response]] = {}
     for (topic, partition, *_), result in zip(items, results, strict=True):
         entry = {"index": partition, "partition_index": partition, **result}
-        if result.get("error_code") == ErrorCode.invalid_topic_exception:  # as in Kafka
+        # Kafka reports an invalid topic name as an unknown topic.
+        if result.get("error_code") == ErrorCode.invalid_topic_exception:
             entry["error_code"] = ErrorCode.unknown_topic_or_partition
         topics.setdefault(topic, []).append(entry)
     return [

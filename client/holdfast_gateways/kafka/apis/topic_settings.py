@@ -117,7 +117,7 @@ def values_of(topic: TopicInfo) -> dict[str, str]:
 
 
 def pending_of(topic: TopicInfo) -> dict[str, str]:
-    """Returns the valid settings that an earlier release has stored as properties, without effect.
+    """Returns the valid settings that an earlier release only stored as the topic's properties.
 
     They take effect when the topic is next altered.
     """

@@ -1,4 +1,4 @@
-"""Takes each call of a gRPC service through admission, authentication and error mapping."""
+"""Admits and authenticates each call of a gRPC service, and translates its errors."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from holdfast_kvstore.text import shortened
 
 _TENANT = "holdfast-tenant"
 _UNAUTHENTICATED = ""
-"""The owner of the slots of calls that are not authenticated yet. No tenant has this name."""
+"""The tenant name under which calls take a slot until they are authenticated. No tenant has it."""
 _CODE = "holdfast-code"
 _MESSAGE_BYTES_MAX = 3_600
 """The limit on an error's text, which may quote input. Clients drop a status above 8 KiB."""
@@ -84,9 +84,10 @@ class Dispatcher:
         return grpc.method_handlers_generic_handler(self._service.name, handlers)
 
     def _handler_of(self, method: MethodDescriptor) -> grpc.RpcMethodHandler[Any, Any]:
-        """Returns a streaming handler, even for a single reply, which looks the same on the wire.
+        """Returns a streaming handler even for a unary method. Both look the same on the wire.
 
-        gRPC would buffer a unary reply for a caller that does not read, with no slot or deadline.
+        If a caller does not read a unary reply, gRPC buffers it without a deadline, after the call
+        has released its slot.
         """
         return grpc.stream_stream_rpc_method_handler(partial(self._replies, method))
 

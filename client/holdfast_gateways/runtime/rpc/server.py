@@ -89,8 +89,8 @@ class RpcGateway(Gateway):
         return f"{address.rpartition(':')[0]}:{port}"
 
     def responds(self, timeout_s: float) -> bool:
-        """Returns whether a thread becomes free in time. Load alone cannot make this False, because
-        there are more threads than calls may use."""
+        """Returns whether a thread becomes free within `timeout_s`. Load alone cannot make this
+        False, because there are more threads than slots for calls."""
         return bool(wait([self._threads.submit(bool)], timeout_s).done)
 
     def sweep(self) -> None:
@@ -103,4 +103,5 @@ class RpcGateway(Gateway):
         self._stopping.set()
         self._server.stop(self.config.grace_s).wait()
         self.clients.close()
-        self._threads.shutdown(wait=False)  # Their calls to the cluster all have deadlines.
+        # The threads end by themselves, because their calls to the cluster have deadlines.
+        self._threads.shutdown(wait=False)

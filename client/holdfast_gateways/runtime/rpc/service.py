@@ -37,8 +37,8 @@ class Call:
 
 
 Methods = dict[str, Callable[[Call, Any], Any]]
-"""Functions by the name of their method. Where the contract has a stream, they take or return an
-iterator of messages. A reply may be serialized already."""
+"""Maps method names to their functions. A streaming method takes or returns an iterator of
+messages. A reply may be serialized already."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Bounds the waits for callers, because each occupies a thread and a message's memory."""
+"""Times out calls whose clients stall, because each occupies a thread and a message's memory."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from holdfast_gateways.runtime.rpc.requests import decompressed
 from holdfast_kvstore.security.audit import host_of_peer
 
 _OPEN_CALLS_MAX = 8
-"""The most concurrent calls of each service that needs no key, shared among callers' addresses."""
+"""The most concurrent calls of each service that needs no key. They are divided fairly among client
+addresses."""
 _OPEN_CALL_WAIT_S = 1.0
 _LOG = structlog.get_logger("gateway")
 
@@ -68,9 +69,10 @@ class StallInterceptor(grpc.ServerInterceptor):
         continuation: Callable[[grpc.HandlerCallDetails], Any],
         handler_call_details: grpc.HandlerCallDetails,
     ) -> Any:
-        """Returns a handler that takes a stream of requests, which looks the same on the wire.
+        """Wraps a handler so that it reads its requests as a stream, with a timeout for each.
 
-        gRPC itself would wait without a deadline for the one request of a unary handler.
+        gRPC would wait without a deadline for the request of a unary handler. A unary request looks
+        the same on the wire as a stream of one.
         """
         handler = continuation(handler_call_details)
         if handler is None:

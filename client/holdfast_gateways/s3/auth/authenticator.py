@@ -67,7 +67,8 @@ async def authenticate_form(
     fields = form.fields
     if "key" not in fields:
         raise S3Error("InvalidArgument", "the form needs the field key, before the file")
-    # Check the length before the substitution too, because each `${filename}` can grow.
+    # Check the length before the substitution too, because a key with many `${filename}`
+    # variables could expand to a huge string.
     name = check_key(fields["key"]).replace("${filename}", form.file_name)
     request.key = fields["key"] = check_key(name)
     if not post_policy.SIGNATURE_FIELDS.isdisjoint(fields):
@@ -132,8 +133,8 @@ def _move_headers(request: Request, is_presigned: bool) -> None:
             request.query[parameter] = text
         elif not _HEADER.fullmatch(f"{name}\n{value}"):
             raise S3Error("InvalidArgument", f"the parameter {name} is not a valid header")
-        # Some SDKs presign with the checksum of a body that they do not have.
         elif is_presigned and is_of_empty_body(name, value):
+            # Some SDKs put the checksum of an empty body into a presigned URL. Ignore it.
             continue
         elif request.headers.setdefault(name, value) != value:
             raise S3Error("InvalidArgument", f"{name} differs between the URL and the headers")

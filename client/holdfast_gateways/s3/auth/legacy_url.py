@@ -1,8 +1,8 @@
 """Presigned URLs of Signature Version 2, which boto3 still makes by default.
 
-Version 2 does not sign the host or most query parameters. So that a URL permits only the request
-that it was made for, it is accepted only for an object, and with parameters that it signs or
-that have no effect.
+Version 2 does not sign the host or most query parameters, so a URL could be altered into a
+different request. To prevent that, the gateway accepts such a URL only for an object, and only if
+each parameter is signed or has no effect.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ _SIGNED_BY_CLIENTS = frozenset(
         "website",
     ]
 )
-"""The parameters that `_hidden_parameter` looks for. Clients sign them, and they can follow one of
-the accepted parameters in the sorted string that is signed."""
+"""The parameters that `_hidden_parameter` looks for. Clients sign them, and they can come after an
+accepted parameter in the sorted string that is signed."""
 
 
 def refusal(what: str) -> S3Error:
@@ -43,8 +43,8 @@ def refusal(what: str) -> S3Error:
 def _hidden_parameter(name: str, value: str) -> str | None:
     """Returns the name of a signed parameter that is embedded in `value` as `&NAME`, or None.
 
-    Version 2 signs values without escaping, so two parameters and one that embeds the other have
-    the same signature.
+    Version 2 signs values without escaping. So `a=1&b=2` has the same signature as a single
+    parameter `a` with the value "1&b=2".
     """
     names = (part.partition("=")[0] for part in value.split("&")[1:])
     return next((it for it in names if it >= name and it in _SIGNED_BY_CLIENTS), None)

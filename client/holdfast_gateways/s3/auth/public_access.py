@@ -1,7 +1,7 @@
 """Canned public ACLs, and what they permit to unsigned requests.
 
-They exist only on a gateway that has an anonymous key. An unsigned request acts with that key, so
-the cluster still applies its limits and records its acts.
+They exist only on a gateway that has an anonymous key. Unsigned requests use that key, so the
+cluster still applies the key's restrictions, and audits the requests.
 """
 
 from __future__ import annotations

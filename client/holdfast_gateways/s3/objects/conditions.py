@@ -29,14 +29,14 @@ def failed(header: str) -> S3Error:
 
 
 def unquoted(etag: str) -> str:
-    """Strips an ETag's quotes. `""` keeps them, because an empty string would mean no condition."""
+    """Strips an ETag's quotes. An empty ETag keeps them, or it would count as no condition."""
     return etag.strip().strip('"') or '""'
 
 
 def is_modified(info: ObjectInfo, headers: Mapping[str, str], prefix: str = "") -> bool:
     """Evaluates the conditions of a read, in the order of RFC 9110. Raises PreconditionFailed.
 
-    `prefix` precedes the names of the headers. A date that cannot be parsed is no condition.
+    `prefix` precedes the names of the headers. A date that cannot be parsed is ignored.
     """
     match, none_match, since, not_since = (headers.get(prefix + name) for name in READ_HEADERS)
     if match is not None:
@@ -61,7 +61,8 @@ async def of_write(call: Call) -> WriteConditions:
         return {"if_absent": none_match is not None, "if_match": None}
     if match is not None and none_match is None and "," not in match:
         return {"if_absent": False, "if_match": unquoted(match)}
-    # Rarer forms are evaluated here, and the cluster checks that the object is still the same.
+    # The cluster cannot evaluate the remaining forms. Evaluate them here, and let the cluster check
+    # that the object has not changed since.
     try:
         info = await call.on_volume(lambda volume: volume.objects.stat(call.key))
     except NotFound:

@@ -72,7 +72,7 @@ class Source:
 
 
 async def with_source(call: Call, copy: Callable[[Source], Awaitable[Response]]) -> Response:
-    """Calls `copy` with the request's source, and again if that is replaced meanwhile."""
+    """Calls `copy` with the request's source, and retries if the source is replaced meanwhile."""
     for _ in range(_ATTEMPTS):
         source = await call.on_client(lambda client: Source.open(call, client))
         try:

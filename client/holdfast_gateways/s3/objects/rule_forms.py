@@ -1,7 +1,8 @@
 """Remembers in which of several equivalent XML forms each lifecycle rule was sent.
 
-S3 returns rules as they were sent, and Terraform waits until it sees that. The forms are a property
-of the bucket. They omit the rules' text, because an access key sees only the rules of its prefixes.
+S3 returns rules exactly as they were sent, and Terraform polls until it reads them back unchanged.
+The forms are stored as a property of the bucket. They must not contain the rules' text, because an
+access key is allowed to see only the rules for its own prefixes.
 """
 
 from __future__ import annotations

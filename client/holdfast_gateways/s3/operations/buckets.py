@@ -30,7 +30,7 @@ _VERSIONING: dict[str | None, Literal["enabled", "suspended"]] = {
 
 @operation("ListBuckets", "GET /", ["prefix", "max-buckets", "continuation-token", "bucket-region"])
 async def list_buckets(call: Call) -> Response:
-    """Lists the volumes that the access key covers."""
+    """Lists the volumes that the access key has access to."""
     prefix, after = call.query.get("prefix"), call.query.get("continuation-token", "")
     volumes = await call.on_client(lambda client: client.cluster.describe_volumes())
     if (limit := call.request.integer("max-buckets", len(volumes) + 1)) < 1:
@@ -86,7 +86,7 @@ async def create_bucket(call: Call) -> Response:
 
 @operation("HeadBucket", "HEAD /bucket")
 async def head_bucket(call: Call) -> Response:
-    """Succeeds if the bucket exists, and the access key covers it."""
+    """Succeeds if the bucket exists, and the access key has access to it."""
     _, volume_id = await call.on_volume(lambda volume: (volume.info(), volume.global_id))
     return Response(200, {"x-amz-bucket-region": call.region, VOLUME_HEADER: volume_id})
 

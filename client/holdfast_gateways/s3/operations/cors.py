@@ -103,7 +103,7 @@ class Preflight:
         return cls(origin, method, names.lower().replace(",", " ").split())
 
     async def decided(self, call: Call) -> Response:
-        """Responds by the bucket's rules. Raises AccessForbidden."""
+        """Answers the preflight according to the bucket's rules. Raises AccessForbidden."""
         for rule in await _rules_for(call):
             if rule.allows(self.origin, self.method, self.headers):
                 return self._response(rule.response_headers(self.origin, self.method))
@@ -122,9 +122,9 @@ class Preflight:
 async def enforce(call: Call) -> dict[str, str]:
     """Returns the CORS headers for a request that has an Origin.
 
-    Without a rule, a read is served, and the browser hides the response from the page. A change
-    raises AccessForbidden, as its preflight request would have. A signed form needs no rule,
-    because any page may submit a form.
+    If no rule matches, a read is still served, and the browser hides the response from the page. A
+    write raises AccessForbidden, as its preflight request would have. A signed form needs no rule,
+    because browsers let any page submit a form.
     """
     origin, method = call.headers["origin"], call.request.method
     for rule in await _rules_for(call):
@@ -148,7 +148,8 @@ async def _rules_for(call: Call) -> list[_Rule]:
 def _stored_rules(text: str) -> list[_Rule]:
     try:
         return _rules_of(xml_reader.parse(text.encode(), _ROOT))
-    except S3Error:  # There is no property, or no gateway has written it.
+    except S3Error:
+        # The property is missing, or was set to something else through another protocol.
         return []
 
 

@@ -70,7 +70,7 @@ async def abort_multipart_upload(call: Call) -> Response:
     headers=[*conditions.WRITE_HEADERS, _TYPE, _SIZE],
 )
 async def complete_multipart_upload(call: Call) -> Response:
-    """Joins the parts into an object atomically, if they still have the checked ETags."""
+    """Joins the parts into an object atomically, if they have the ETags that the request lists."""
     # Here, the checksum headers describe the object instead of the request's body.
     expected = {
         it: call.headers.pop(it.header) for it in ALGORITHMS.values() if it.header in call.headers
@@ -134,7 +134,8 @@ def _named_parts(root: Node) -> list[_NamedPart]:
         found = {_BY_ELEMENT[it.name]: it.text for it in node.children if it.name in _BY_ELEMENT}
         part = _NamedPart(number, conditions.unquoted(node.child("ETag").text), found)
         if parts and parts[-1].number == number and parts[-1].etag != part.etag:
-            parts.pop()  # The client has replaced the part, and names both uploads of it.
+            # The client uploaded this part twice and lists both ETags. The later one counts.
+            parts.pop()
         parts.append(part)
     if not parts:
         raise malformed("it names no part")

@@ -74,7 +74,7 @@ class Body:
         return b"" if self._checksum is None else self._checksum.digest()
 
     async def read(self) -> Sequence[Piece]:
-        """Returns the next pieces of content, or none at its end."""
+        """Returns the next pieces of content, or an empty sequence at its end."""
         while received := await self._source.read():
             pieces: Sequence[Piece] = received
             if self._decoder is not None:

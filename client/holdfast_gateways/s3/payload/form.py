@@ -54,7 +54,7 @@ class Form:
         raise S3Error("InvalidArgument", "the form has no field named file")
 
     async def read(self) -> list[bytes]:
-        """Returns the next pieces of the file, or none at its end."""
+        """Returns the next pieces of the file, or an empty list at its end."""
         while not self._has_ended:
             end = self._buffer.find(self._delimiter)
             # The last bytes may be the start of the delimiter.

@@ -1,7 +1,7 @@
 """Decides whether to ignore the parameters and headers that an operation does not read.
 
-S3 ignores most of them, and programs rely on that. The gateway refuses only those whose sender
-would be misled by a success, because it asked for a protection, a condition or another operation.
+S3 ignores most of them, and programs rely on that. The gateway refuses only those that ask for a
+protection, a condition or another operation, because a success would mislead the sender.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def is_ignorable_parameter(method: str, name: str, value: str) -> bool:
     # An x-amz- parameter that is still in the query was not signed.
     if name in _SUB_RESOURCES or name.lower().startswith("x-amz-"):
         return False
-    # A bare name may be a sub-resource that we do not know: `DELETE /bucket?qos` of MinIO, say.
+    # A name without a value may be an unknown sub-resource, as in MinIO's `DELETE /bucket?qos`.
     return bool(value) or method in _READS
 
 

@@ -48,8 +48,8 @@ class Request:
     def hops(self) -> int:
         """Returns the hop count, which stops functions that trigger each other in a loop.
 
-        It is 0 for a presigned or unsigned request. Its sender could otherwise send a high count to
-        keep a function from being called for an upload. Raises InvalidArgument.
+        The count is 0 for a presigned or unsigned request. Its sender could otherwise claim a high
+        count, so that an upload would trigger no function. Raises InvalidArgument.
         """
         text = self.headers.get(_HOPS_HEADER)
         if text is None or "authorization" not in self.headers:

@@ -50,11 +50,9 @@ class Node:
         return found
 
     def text_of(self, name: str) -> str | None:
-        """Returns the text of a child, or None."""
         return None if (found := self.find(name)) is None else found.allow().text
 
     def integer_of(self, name: str) -> int | None:
-        """Returns the number in a child, or None."""
         if (text := self.text_of(name)) is None:
             return None
         digits = text.strip().removeprefix("-")

@@ -72,7 +72,8 @@ class Call:
         listed = (variant(node["args"])[1] or {}) | {"clauses": []}
         self._arguments = [bind(it, self._scope) for it in expressions_in(listed)]
         others = self._other_nodes()
-        if "DISTINCT" in self._clauses:  # With DISTINCT, sort keys must equal the arguments.
+        # With DISTINCT, sort keys must equal the arguments, so bind them as plain expressions.
+        if "DISTINCT" in self._clauses:
             others = [it.get("SortKey", it) for it in others]
         self._others = [bind(it, self._scope) for it in others]
 
@@ -121,8 +122,8 @@ class Call:
             return self._moving_float(arguments[0])
         if name == "sum" and len(arguments) == 1:
             if self._node["over"] and arguments[0].type in (pa.int16(), pa.int32()):
-                # A window holds its rows in memory, and so has too few of them to overflow this
-                # sum.
+                # No check is needed: a window's rows fit in memory, so there are too few of them to
+                # overflow the 64-bit sum.
                 return self._built(arguments)
             return numbers.checked_sum(self._built, arguments[0])
         if name in _EXTREMES and any(it.type == times.INTERVAL for it in arguments):
@@ -156,7 +157,7 @@ class Call:
         bits."""
         left, right = self._conversions.compared(arguments)
         unified = self._conversions.unified(arguments)
-        # The last two branches make the result type depend on both arguments.
+        # The ELSE is never reached. It makes the result type depend on both arguments.
         template = "CASE WHEN {} = {} THEN NULL WHEN true THEN {} ELSE {} END"
         return numbers.passed_on(lambda each: corrected(template, left, right, *each), unified)
 
@@ -178,7 +179,8 @@ class Call:
         return replace(result, is_single=number.is_single)
 
     def _moving_float(self, number: Expression) -> Expression:
-        """Corrects a moving aggregate, which would keep a NaN or infinity that left its window."""
+        """Corrects a moving aggregate of floats. In DataFusion, a NaN or infinity would still
+        affect the result after it has left the window."""
         least, greatest = (self._built([_rank(number)], name) for name in ("min", "max"))
         special = f"WHEN {{0}} <> 0 OR {{1}} <> 0 THEN {_NAN}"
         if not self._name.startswith(("var", "stddev")):

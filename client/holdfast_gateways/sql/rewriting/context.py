@@ -57,7 +57,7 @@ class Context:
         return {"limit", "offset"} <= {name for name, _ in walk(limits)}
 
     def precomputed(self, query: Relation, level: Level, order: int = 0) -> Relation:
-        """Arranges for `query` to run once before the statement. Returns a query of its rows.
+        """Arranges for `query` to run once before the statement. Returns a query of its result.
 
         Args:
             query: The query. A correlated one is returned unchanged.

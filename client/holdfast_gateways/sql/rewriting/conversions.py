@@ -1,4 +1,4 @@
-"""Converts values: in casts, where they are stored, and where they meet those of other types."""
+"""Corrects type conversions: in casts, in stored values, and between operands."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Conversions:
         self.now_ns = time.time_ns()
 
     def unified(self, operands: Operands) -> Operands:
-        """Prepares values that get one type, as the branches of CASE do."""
+        """Prepares values that will be coerced to one type, such as the branches of CASE."""
         return numbers.unified(self._typed(operands))
 
     def compared(self, operands: Operands) -> Operands:
@@ -59,7 +59,8 @@ class Conversions:
         """
         left, right = operands
         if UNCORRELATED != left.depth != right.depth != UNCORRELATED:
-            # DataFusion turns a correlated subquery into a join only on a column or its cast.
+            # DataFusion can turn a correlated subquery into a join only if the key is a column or a
+            # cast of one. So remove the wrappers that `hidden` has added.
             operands = self.compared([left.visible or left, right.visible or right])
             return [it.visible or it for it in operands]
         left, right = self.compared(operands)
@@ -141,7 +142,7 @@ def is_null(operand: Expression) -> bool:
 def _keeps_comparisons(
     source: pa.DataType | None, target: pa.DataType | None, is_try: bool
 ) -> bool:
-    """Whether the optimizer may drop a cast, as in turning `CAST(x AS INT) = 1` into `x = 1`."""
+    """Whether it is safe to drop a cast, as in turning `CAST(x AS INT) = 1` into `x = 1`."""
     if source is None or target is None or source == target or types.is_nested(target):
         return True
     if is_try:

@@ -123,8 +123,8 @@ def corrected(template: str, *operands: Expression, kind: pa.DataType | None = N
 
 
 def type_of(template: str, operands: Sequence[Expression]) -> pa.DataType | None:
-    """Asks DataFusion for the result type of a template. It first tries columns of the operands'
-    types in their places, and then the operands' literal values."""
+    """Asks DataFusion for the result type of a template. It first fills the template with columns
+    of the operands' types. If that fails, it uses the literal values of constant operands."""
     if any(it.type is None for it in operands):
         return None
     kinds = tuple(dict.fromkeys(it.type for it in operands))
@@ -155,7 +155,7 @@ def cast(operand: Expression, kind: pa.DataType) -> Expression:
 
 
 def hidden(operand: Expression) -> Expression:
-    """Hides an expression from the optimizer. `least` returns its only argument unchanged."""
+    """Wraps an expression in `least`, which returns it unchanged but is opaque to the optimizer."""
     return replace(corrected("least({})", operand, kind=operand.type), visible=operand)
 
 

@@ -92,7 +92,7 @@ class ExpressionBinder:
         return result
 
     def _typed(self, nodes: list[Node], scope: Scope) -> list[Expression]:
-        """Binds operands whose types a correction depends on. An unknown type is an error."""
+        """Binds operands, and raises Unsupported if the type of one cannot be determined."""
         operands = [self.bind(it, scope) for it in nodes]
         for operand in operands:
             if operand.type is None and self._values is not None:

@@ -108,8 +108,8 @@ class Merge:
         return f"SELECT {', '.join(items)} FROM ({joined}) AS {quoted(_JOINED)}{where}"
 
     def _chosen_clause(self) -> str:
-        """Returns SQL for the number of the WHEN clause that applies to a row. For example, the
-        condition of a WHEN MATCHED clause is evaluated only for matched rows."""
+        """Returns SQL for the number of the WHEN clause that applies to a row. Each clause's
+        condition is evaluated only for its kind of row: matched or not matched."""
         cases = dict.fromkeys((_BOTH, _SOURCE_ONLY, _TARGET_ONLY), "")
         for number, (clause, kind) in enumerate(zip(self._clauses, self._kinds, strict=True)):
             node = clause["predicate"]
@@ -177,12 +177,12 @@ class Merge:
             raise Unsupported(
                 "a WHEN clause takes no aggregate or window: compute it in the source"
             )
-        # A clause for unmatched rows may use the columns of only one side. The join has both sides,
-        # so only planning the expression separately detects a column of the wrong one.
+        # A clause for unmatched rows must use the columns of only one side. The join has both sides
+        # and would accept any column, so plan the expression separately to check that.
         if expression.type is None or (kind != _BOTH and not expression.name):
             try:
                 self._plan_as_written(node, kind)
-            except Exception as error:  # Rewriting may fix any other error.
+            except Exception as error:  # Ignore other errors, because rewriting may fix them.
                 if "No field named" in str(error):
                     raise
         return expression

@@ -1,8 +1,9 @@
-"""Keeps numbers exact: literals beside decimals and REAL, and integers that would overflow.
+"""Keeps numbers exact: literals used with DECIMAL or REAL, and integers that would overflow.
 
-DataFusion treats literals with a decimal point either all as doubles or all as decimals. As a
-double, 1.1 is inexact in a DECIMAL; as a decimal, it would cut `n / 3.0` to four places. So such a
-literal is a double, unless it meets a decimal or is compared, and no other float is involved.
+DataFusion treats literals with a decimal point either all as doubles or all as decimals. Doubles
+would make 1.1 inexact in a DECIMAL. Decimals would cut `n / 3.0` to four places. So such a literal
+is a double by default. It becomes a decimal if it is combined with a decimal or is compared,
+provided that no other float is involved.
 """
 
 from __future__ import annotations
@@ -77,7 +78,8 @@ def _are_single(operands: Operands) -> bool:
 
 
 def unified(operands: Operands) -> Operands:
-    """Prepares values that get one type. DataFusion would turn floats into decimals."""
+    """Prepares numbers that will be coerced to one type. If decimals are mixed with floats, they
+    become doubles, because DataFusion would turn the floats into decimals."""
     if not any(holds(it.type, is_decimal) for it in operands):
         return operands
     if _floats(operands):

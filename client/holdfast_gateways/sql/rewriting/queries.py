@@ -124,7 +124,8 @@ class QueryBinder:
         for group in places.values():
             sources = [sides[side].columns[number] for side, number in group]
             operands = [values[side][number] for side, number in group]
-            # DataFusion itself makes a decimal of a number such as 1.1.
+            # Mark a column of literals such as 1.1 as exact. DataFusion converts it to a decimal by
+            # itself, so it needs no cast.
             operands = [
                 replace(it, exact=it) if column.source.exact else it
                 for it, column in zip(operands, sources, strict=True)
@@ -162,7 +163,7 @@ class QueryBinder:
         windows = {name_of(name): it for name, it in node["named_window"]}
         is_grouped = kind == "All" or bool(grouping[0])
         scope = Scope(level, tables.columns, windows=windows, is_grouped=is_grouped)
-        tree = node | {"from": tables.tree, "named_window": []}  # Calls get their windows inline.
+        tree = node | {"from": tables.tree, "named_window": []}  # `Call` inlines named windows.
         tree["selection"] = expressions.rewritten(node["selection"], scope, Place.CONJUNCT)
         is_correlated = level.outermost < level.depth
         written = node["projection"] or (_ALL_COLUMNS if node["flavor"] != "Standard" else [])
@@ -201,7 +202,8 @@ class QueryBinder:
 
     def _group_key(self, node: Node, scope: Scope) -> Node:
         key = self.expressions.bind(node, scope)
-        if "Identifier" in node and key.is_constant:  # A number would be read as a position.
+        # Keep the alias of a constant, because GROUP BY reads a number as a column position.
+        if "Identifier" in node and key.is_constant:
             return node
         return verbatim(key.text)
 
@@ -222,7 +224,6 @@ class QueryBinder:
         return replaced(query["order_by"], lambda it: key(it) if "SortKey" in it else it)
 
     def _pipe(self, node: Node, columns: Sequence[Column], level: Level) -> Relation:
-        """Binds one step such as `|> WHERE`."""
         (kind, content), scope = variant(node), Scope(level, columns)
         if kind in ("Select", "Extend"):
             listed = SelectList(self.expressions, scope).bind(content["exprs"])

@@ -70,7 +70,8 @@ class Cte:
     relation: Relation
     is_recursive: bool
     depth: int = UNCORRELATED
-    """The depth of the outermost query whose columns this one uses. Its readers inherit it."""
+    """The depth of the outermost query whose columns this one uses. Queries that read this one
+    inherit the depth."""
     uses: int = 0
     is_used_in_expression: bool = False
 
@@ -120,8 +121,8 @@ class Scope:
             for count in range(min(len(parts), 4), 0, -1):
                 if found := scope._column(parts[:count], "" if parts[count:] else text):
                     is_joined = len({it.table for it in scope.columns}) > 1
-                    # DataFusion loses a field that is read on its own if it is a join key, so read
-                    # the whole struct.
+                    # DataFusion loses a struct's field if that field is a join key and is read on
+                    # its own. So read the whole struct.
                     if self.is_in_equality and is_joined:
                         found = replace(found, is_read_by_field=False)
                     for name in parts[count:]:

@@ -1,4 +1,4 @@
-"""Binds FROM, and replaces USING and NATURAL, whose keys DataFusion takes from the wrong side."""
+"""Binds FROM. USING and NATURAL become ON, as DataFusion takes their keys from the wrong side."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class From:
             places = [_place_of(name, left), len(left) + _place_of(name, right)]
             keys = [columns[at].merged or columns[at].reference(depth) for at in places]
             equalities.append(conditions.comparison("=", *conversions.equated(keys)))
-            # DataFusion shows the key in the place of the table whose name sorts first.
+            # Like DataFusion, list the merged key with the table whose name sorts first.
             shown, other = sorted(places, key=lambda at: columns[at].table)
             if operator == "FullOuter":
                 merged = corrected("coalesce({}, {})", *conversions.unified(keys))

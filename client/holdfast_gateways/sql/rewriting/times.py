@@ -71,7 +71,7 @@ def unified(operands: Operands, has_distant: bool) -> Operands:
         operands = [_beside_plain_time(it) for it in operands]
 
     def converted(time: Expression) -> Expression:
-        """Casts a coarse time to the finer unit, hidden so that the optimizer keeps the cast."""
+        """Casts a coarse time to the finer unit. `hidden` stops the optimizer from undoing that."""
         is_coarse = time.has(is_timestamp) and _step_ns(time) > needed_ns
         return hidden(cast(time, pa.timestamp(finer, _zone(time)))) if is_coarse else time
 
@@ -87,8 +87,9 @@ def _beside_plain_time(time: Expression) -> Expression:
 
 
 def _needed_step_ns(time: Expression) -> int:
-    """Returns the precision that a time needs. A constant without a fraction counts as coarse, so
-    that the column beside it is not cast, and its statistics can still prune files."""
+    """Returns the precision that a time needs. A constant without fractional seconds counts as
+    coarse. A column that is compared with it then needs no cast, so its statistics can prune
+    files."""
     if time.value is not None:
         return 1 if "." in str(time.value) else DAY_NS
     return DAY_NS if Trait.CLOCK in time.traits else _step_ns(time)
@@ -156,7 +157,8 @@ def total_of(field: str, span: Expression) -> Expression | None:
         return None
     step_ns = _UNIT_NS[span.type.unit]
     if field == "epoch":
-        # The count is divided in two parts, because a double cannot hold all its digits.
+        # Convert the whole seconds and the rest separately, because a double cannot hold all the
+        # digits of the count.
         steps, count = 10**9 // step_ns, "CAST({0} AS BIGINT)"
         return corrected(f"({count} / {steps} + {count} % {steps} / {steps}e0)", span)
     count = f"CAST(CAST({{}} AS BIGINT) AS DECIMAL(20, 0)) * {step_ns} / {_FIELD_NS[field]}"
@@ -198,7 +200,8 @@ def at_time_zone(template: str, operands: Sequence[Expression], has_distant: boo
         result = cast(without_zone(time), local)
     is_instant = _zone(time) and Trait.LOCAL_TIME not in time.traits
     traits = result.traits | Trait.LOCAL_TIME if is_instant else result.traits & ~Trait.LOCAL_TIME
-    if not time.is_constant and not is_instant:  # The optimizer would drop the shift.
+    # The optimizer would drop the conversion to the time zone.
+    if not time.is_constant and not is_instant:
         result = hidden(result)
     return replace(result, traits=traits | Trait.CORRECTED)
 

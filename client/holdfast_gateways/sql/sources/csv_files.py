@@ -83,8 +83,8 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
 
 
 def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, Evidence]) -> None:
-    """Raises if a file's column can be read in two ways, unless the other files rule one out. Only
-    files with the same delimiter can decide on the decimal mark."""
+    """Raises if a file's column can be read in two ways, unless the other files rule one out. They
+    settle an ambiguous decimal mark only if all files have the same delimiter."""
     is_mixed = len({each.delimiter for each in inferred.values()}) > 1
     for file, each in inferred.items():
         for name, evidence in zip(each.names, each.evidence, strict=True):

@@ -33,7 +33,7 @@ _SPACES = "\u00a0\u202f"
 
 
 def _number(decimal: str, thousands: str) -> Kind:
-    # Without a fraction, three separators would also match an IP address.
+    # Allow more than two thousands separators only with a fraction, or an IP address would match.
     grouped, fraction = rf"[1-9]\d{{0,2}}([{thousands}{_SPACES}]\d{{3}})", rf"[{decimal}]\d+"
     whole = rf"0|[1-9]\d{{0,14}}|{grouped}{{1,2}}"
     digits = rf"{whole}|({whole}|{grouped}{{3,4}})?{fraction}"
@@ -77,7 +77,7 @@ class Evidence:
     ambiguous: str = ""
     """A number such as 1,234, whose value depends on the decimal mark."""
     listed: str = ""
-    """A cell such as 1,2, in a file whose delimiter does not suggest decimal commas."""
+    """A cell such as 1,2 that could be a list, unless the delimiter suggests decimal commas."""
     is_list: bool = True
     """Whether all cells could be lists of ids."""
     point_digits: Digits = _NO_DIGITS
@@ -94,7 +94,7 @@ class Evidence:
         kinds = tuple(kind for kind in allowed if _fits(values, kind))
         ambiguous = listed = ""
         if _POINT in kinds and _COMMA in kinds:
-            # Where commas separate the columns, 1.234 has a decimal point.
+            # In a comma-separated file, 1.234 is not ambiguous: the point is its decimal mark.
             ambiguous = _first_with(values, "," if delimiter == "," else "[.,]")
         is_list = _COMMA in kinds and pc.all(pc.match_substring_regex(values, _LIST)).as_py()
         if is_list and delimiter != ";" and "decimal" not in options:

@@ -1,4 +1,4 @@
-"""Sets up DataFusion in a worker process. Decision 34 has the reasons for its settings."""
+"""Sets up DataFusion in a worker process. docs/decisions/0034-tables.md explains the settings."""
 
 from __future__ import annotations
 
@@ -61,11 +61,11 @@ class Engine:
         )
 
     def begin(self, attempt: int) -> None:
-        """Prepares for a call. One that has run out of memory before gets only a small cache."""
+        """Sizes the chunk cache for a call. A retry, which is short of memory, gets a small one."""
         self.chunks.capacity = int(self.limits.memory_bytes * ATTEMPTS[attempt].cache_part)
 
     def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
-        """Returns a session for an attempt: a fast one for the first, and one that spills later."""
+        """Returns a session for an attempt. The first attempt runs in memory; retries can spill."""
         config = (config or SessionConfig()).with_batch_size(ATTEMPTS[attempt].batch_rows)
         spills = attempt > 0 and self.can_spill
         for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():

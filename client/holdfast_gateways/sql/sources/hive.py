@@ -28,8 +28,8 @@ _TESTS: dict[str, Callable[[Any, Any], bool]] = {
 
 
 def directory_values(paths: Sequence[str], pattern: str, option: str) -> Texts:
-    """Returns each path's partition values. By default, only the directories from the first
-    wildcard of `pattern` on count."""
+    """Returns each path's partition values. By default, it ignores the directories before the first
+    wildcard in `pattern`."""
     starts = {"": pattern.partition("*")[0].count("/"), "all": 0, "none": None}
     if option not in starts:
         raise InvalidArgument(f"the option partitions is {option!r}, not all|none")
@@ -57,7 +57,7 @@ def _unescaped(text: str) -> str:
 
 
 def _type_of(texts: pa.Array) -> pa.DataType:
-    """Returns text, unless another type gives back each value as it was written."""
+    """Returns a type that reproduces every value exactly as written, or else the text type."""
     for kind in (pa.int64(), pa.date32(), pa.bool_(), pa.timestamp("s")):
         with suppress(pa.ArrowInvalid):
             if texts.null_count < len(texts) and texts.cast(kind).cast(pa.string()) == texts:

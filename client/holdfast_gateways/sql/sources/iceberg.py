@@ -46,7 +46,7 @@ from holdfast_gateways.tables.corrections import Planner, deleted_positions, rea
 Names = tuple[str, ...]
 _FIELD_ID = b"PARQUET:field_id"
 _UNIQUE = secrets.token_hex(8)
-"""A random suffix for column names that no file can have."""
+"""A random suffix that makes a column name differ from every name in a file."""
 _PREDICATES = {
     "<": expressions.LessThan,
     "<=": expressions.LessThanOrEqual,
@@ -112,7 +112,8 @@ class TableReader:
 
     def tasks(self, bounds: Sequence[Bound]) -> list[FileScanTask]:
         scan, current = self._scan, self._scan.table_metadata.schema()
-        # pyiceberg binds a filter to the current schema, where a name may mean another column.
+        # Prune only if the scan uses the current schema. pyiceberg resolves a filter's names in
+        # that schema, and a name may have meant another column in an older one.
         for column, operator, value in bounds if current == self._schema else ():
             with suppress(TypeError, ValueError):  # Iceberg has no such comparison.
                 predicate = _PREDICATES[operator](column, value)

@@ -1,7 +1,8 @@
 """Lets DataFusion's own Parquet reader read the files that a call has opened.
 
-Python cannot give DataFusion an object store. It gets a local directory with an empty, sparse file
-of the right size for each one, and `holdfast_native` passes its reads on to `InputFiles.read`.
+DataFusion cannot use an object store that is written in Python. So it gets a local directory with
+an empty, sparse stand-in of the right size for each file. `holdfast_native` intercepts the reads of
+those stand-ins, and passes them to `InputFiles.read`.
 """
 
 from __future__ import annotations

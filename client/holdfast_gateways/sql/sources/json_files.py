@@ -97,7 +97,7 @@ class _Parser:
         return self._first_line + text.count("\n") + text.count("\r") - text.count("\r\n")
 
     def _extend(self) -> bool:
-        """Doubles the unparsed text, so that a long object is parsed only a few times."""
+        """Reads until the unparsed text has doubled, so that a long object is rarely reparsed."""
         rest = self._text[self._position :]
         pieces, length = [rest], 0
         while length <= len(rest) and (piece := next(self._pieces, "")):
@@ -201,7 +201,6 @@ def _type_of(shape: Shape) -> pa.DataType:
 
 
 def _fitter(shape: Shape) -> Callable[[Any], Any]:
-    """Returns a function that prepares a value for the shape's type."""
     kind = _type_of(shape)
     if kind == pa.string():
         return lambda value: value if isinstance(value, str | None) else _written(value)

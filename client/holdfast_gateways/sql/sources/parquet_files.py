@@ -85,7 +85,8 @@ def _with_partitions(
 @contextmanager
 def _opened(file: OpenFile) -> Iterator[pq.ParquetFile]:
     try:
-        # Nanoseconds would not reach the year 9999, which Spark's INT96 times often have.
+        # Read INT96 times as microseconds. Spark often writes the year 9999, which overflows
+        # nanoseconds.
         metadata = footer_of(file).metadata()
         yield pq.ParquetFile(file.stream(), metadata=metadata, coerce_int96_timestamp_unit="us")
     except (pa.ArrowException, OSError, UnicodeError) as error:

@@ -30,7 +30,7 @@ _THREADS = 16
 
 
 def refusal(action: str, message: str) -> PermissionDenied:
-    """Returns an error that the gateway reports to the audit log, which counts by `action`."""
+    """Returns a PermissionDenied that the gateway reports to the audit log under `action`."""
     error = PermissionDenied(message)
     error.details = {"refused_action": action}
     return error
@@ -39,7 +39,8 @@ def refusal(action: str, message: str) -> PermissionDenied:
 class Scope:
     """The context manager that holds the resources of one call.
 
-    DataFusion turns a callback's exception into text, so leaving the scope re-raises the original.
+    If a callback raises, DataFusion keeps only the text of the exception. The scope records the
+    original exception, and raises it again on exit.
     """
 
     def __init__(
@@ -137,7 +138,8 @@ class Scope:
         served = [SoundFile(*pair, columns) for pair in zip(files, footers, strict=True)]
         name = self.held.enter_context(self.engine.files.directory(served))
         self._directories[name] = files
-        # Views are faster, but keep buffers alive that DataFusion does not count.
+        # String views are faster, but they keep buffers alive that DataFusion does not count as
+        # used memory. So a retry after running out of memory uses plain strings.
         view = pa.string() if self.job.attempt else pa.string_view()
         schema = pa.schema(it.with_type(view) if it.type == pa.string() else it for it in schema)
         return self.context.read_parquet(f"s3://{BUCKET}/{name}/", schema=schema)

@@ -9,7 +9,7 @@ from holdfast_gateways.sql.syntax.tree import Node, name_of, variant, walk
 _LEAVE_OUT = "leave it out"
 _SAMPLE = "TABLESAMPLE", "filter with WHERE random() < 0.1"
 _CLAUSES = {
-    # Each key names a field or variant of the tree. Its value is the clause and an alternative.
+    # Each key names a field or variant of the tree. Its value is the clause's name and advice.
     "sample": _SAMPLE,
     "TableSample": _SAMPLE,
     "locks": ("FOR UPDATE or FOR SHARE", "there are no locks, and each statement is atomic"),

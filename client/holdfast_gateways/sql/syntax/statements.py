@@ -320,7 +320,7 @@ class _Parser:
         return Name(*[DEFAULT, DEFAULT, *parts][-3:])
 
     def _aliased(self, following: str) -> tuple[Name, str]:
-        """Returns the table that a statement changes, and what stands for it in the query."""
+        """Parses the table that a statement changes. Returns its name, and its FROM item in SQL."""
         target = self._name()
         has_alias = self._accept("AS") or self._tokens.word(self._at) not in (following, "")
         return target, f"{quoted(TARGET)} AS {quoted(self._part() if has_alias else target.table)}"

@@ -50,9 +50,10 @@ def commit(
         transaction: The transaction, which may have staged new columns, partitions or properties.
         added: The new files.
         removed: The files that the new ones replace, or None for all the table's files.
-        sets_all_rows: Whether the change decides all rows, so that a concurrent append conflicts.
+        sets_all_rows: Whether the change defines all rows, so that a concurrent append conflicts.
         is_upsert: Whether rows are added because the table lacks them. A concurrent append then
-            conflicts too, unless it is blind (read nothing) and so could have come later.
+            conflicts too. A blind append (which read nothing) is exempt, because it can count as
+            having happened after this commit.
     """
     table, (redefinition, required) = table_of(transaction), staged_in(transaction)
     base, warehouse, io = table.metadata, table.catalog, table.io

@@ -32,7 +32,7 @@ _TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "H
 
 
 def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Schema:
-    """Returns the schema of a list of column definitions, by way of a table in memory."""
+    """Returns the schema for a list of column definitions, by creating a table in memory."""
     tokens, allowed = Tokens(columns), _ALLOWED_IF_ADDED if is_added else _ALLOWED
     definitions: list[list[int]] = [[]]
     depth = 0

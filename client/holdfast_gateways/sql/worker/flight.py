@@ -101,7 +101,7 @@ class FlightCall:
     def __init__(self, scope: Scope) -> None:
         self._scope, self._key = scope, scope.job.key
         self._unrecorded = ""
-        """The text of the call's statement, while that is not in the audit log yet."""
+        """The text of the call's statement, until it has been recorded in the audit log."""
 
     def run(self, requests: Iterator[bytes]) -> Iterator[Message]:
         try:
@@ -202,8 +202,9 @@ class FlightCall:
         )
 
     def _spread(self, request: Request, query: Query) -> list[pb.FlightEndpoint]:
-        """Divides a scan's files among the gateways. Each endpoint names the others as spares."""
-        is_local = is_loopback(self._scope.job.host)  # Gateways without TLS are on loopback.
+        """Divides a scan's files among the gateways. Each endpoint lists up to two fallbacks."""
+        # A gateway without TLS listens on loopback, so only a local client can reach it.
+        is_local = is_loopback(self._scope.job.host)
         gateways = [it for it in self._scope.cluster.gateways("sql") if it.tls or is_local]
         version, sizes = (len(gateways) > 1 and query.divisible()) or ("", {})
         if not 1 < len(sizes) <= _SPREAD_FILES_MAX:
@@ -253,7 +254,7 @@ class FlightCall:
             parameters = pa.schema(it.with_type(_in_milliseconds(it.type)) for it in parameters)
         result = pb.ActionCreatePreparedStatementResult(
             prepared_statement_handle=seal(self._key, _HANDLE, request),
-            # JDBC takes a statement without columns for an update.
+            # JDBC treats a statement without result columns as an update.
             dataset_schema=b"" if columns is None else _serialized(columns),
             parameter_schema=_serialized(parameters),
         )

@@ -28,7 +28,6 @@ class Planner:
         self._context, self._statement, self._values = context, statement, dict(values)
 
     def query(self, sql: str) -> DataFrame:
-        """Plans SQL that is allowed only to read."""
         return self._plan(sql, READ_ONLY)
 
     def statement(self, sql: str) -> DataFrame:
@@ -47,7 +46,8 @@ class Planner:
         return self._context.sql(self._with_typed_parameters(Tokens(sql)), options, self._values)
 
     def _with_typed_parameters(self, tokens: Tokens) -> str:
-        """Returns the SQL with typed parameters, without which some calls cannot be planned."""
+        """Returns the SQL with an explicit type for each parameter. DataFusion cannot plan some
+        function calls without one."""
         edits: Edits = {}
         for at in tokens.find(re.escape(PARAMETER)):
             value = self._values.get(tokens.texts[at][1:].lstrip("0"), pa.scalar(None))

@@ -107,7 +107,7 @@ def _column(operand: Any) -> _Column | None:
 
 
 def _either(left: set[Bound], right: set[Bound]) -> set[Bound]:
-    """Returns bounds that a row meets if it meets all on the left, or all on the right."""
+    """Returns bounds that hold for `left OR right`, where each side is a conjunction of bounds."""
     found = left & right
     for one, other in product(left, right):
         direction = _DIRECTIONS.get(one.operator)
@@ -129,7 +129,7 @@ def _bounds(
     node = condition.to_variant()
     left, *others = condition.rex_call_operands()
     operator = node.op() if kind == "BinaryExpr" else "NOT" if node.negated() else kind
-    if operator in ("AND", "OR"):  # DataFusion writes short lists with OR.
+    if operator in ("AND", "OR"):  # DataFusion turns a short IN list into a chain of ORs.
         sides = _bounds(left, computed, times), _bounds(others[0], computed, times)
         return sides[0] | sides[1] if operator == "AND" else _either(*sides)
     values, found = [_exact_value(each) for each in others], _column(left)

@@ -88,11 +88,12 @@ class Query:
         session = scope.engine.session(config.with_information_schema(False), scope.job.attempt)
         self._context = with_added_functions(session)
         self._context.register_catalog_provider_list(_Lookup(self._table))
-        # DataFusion does not fold the name of a table function, so each spelling is registered.
+        # DataFusion's names of table functions are case-sensitive, so register each spelling.
         for spelling in {*vectors.FUNCTIONS, *_SEARCHES.findall(statement.sql)}:
             self._context.register_udtf(udtf(partial(self._search, spelling.lower()), spelling))
         self._planner = Planner(self._context, statement, {})
-        # Break the cycle with the session, which runs through Rust and cannot be collected.
+        # Break the reference cycle with the session. It passes through Rust objects, so Python's
+        # garbage collector cannot free it.
         scope.held.callback(self.__dict__.clear)
 
     def bind(self, values: Sequence[pa.Scalar]) -> Query:
@@ -129,7 +130,7 @@ class Query:
         return find_source(self._scope, name, self._share)
 
     def _version(self, number: int) -> str:
-        """Evaluates an AS OF. Until its parameters are bound, the current version stands in."""
+        """Evaluates an AS OF. Returns "" (the current version) until its parameters are bound."""
         is_time, expression = self._statement.versions[number]
         if "$" in expression and len(self._values) < self._statement.parameter_count:
             return ""
@@ -235,7 +236,8 @@ class Query:
         corrected, frame = self._first
         holds_rows = corrected.precomputed or not plans.is_streaming(frame.logical_plan())
         if self._sources or holds_rows or Trait.SUBQUERY in corrected.traits:
-            self._scope.may_spill()  # Even a plain scan needs less with a retry's smaller batches.
+            # A retry helps even a plain scan, because its smaller batches need less memory.
+            self._scope.may_spill()
         for name, sql in corrected.precomputed.items():
             self._precomputed[name] = self._with_rows(self._planner.query, sql).cache()
         if corrected.precomputed or self._read.intersection(self._stand_ins.values()):

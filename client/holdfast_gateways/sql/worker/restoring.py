@@ -42,7 +42,8 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
         old, now = _files(reader), _files(TableReader(scope, table.scan(), table.schema(), None))
         kept = {it for it in old.keys() & now.keys() if _deletes(old[it]) == _deletes(now[it])}
         returning = [task for file in old if file not in kept for task in old[file]]
-        # Rewrite files with position deletes, which name a path, or with an old partition spec.
+        # A file must be rewritten, not copied, if it has an old partition spec or position deletes.
+        # Those refer to the file by its path, so they would not apply to a copy.
         spec_id, transaction = table.metadata.default_spec_id, table.transaction()
         whole = {it.file for it in returning if not it.delete_files and it.file.spec_id == spec_id}
         whole -= now.keys()
@@ -53,8 +54,8 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
             files = [it.file for it in returning if it.file in whole]
             foreign = [it for it in files if not own.owns(it.file_path)]
             writer.copy([it for it in files if own.owns(it.file_path)])
-            # A file that is not the table's own is not copied, so that the access rules of its path
-            # still apply.
+            # A file that is not the table's own stays where it is. A copy would escape the access
+            # rules of the file's path.
             files = [*writer.flush(), *foreign]
             count = sum(it.record_count for it in files)
             count += sum(_row_count(reader, task) for file in kept for task in old[file])

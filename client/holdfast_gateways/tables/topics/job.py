@@ -49,7 +49,7 @@ class TopicTables(Job):
         try:
             topic = self._client.claim_table()
         except HoldfastError as error:
-            # The announcer logs what is wrong with the token or the cluster.
+            # Log nothing: the announcer already logs problems with the token or the cluster.
             return _POLL_S if error.retryable else _REFUSED_S
         if topic is None:
             self._runner.close_if_idle()

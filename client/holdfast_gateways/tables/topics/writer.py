@@ -52,7 +52,8 @@ _ROWS_BYTES_MAX = 128 << 20
 _ROWS_MIN, _ROWS_MAX = 16, 1 << 22
 _FETCH_BYTES = 4 << 20
 _READ_S = 10.0
-"""The most time that a pass reads before it commits, so that it ends well within its claim."""
+"""The longest that a pass reads before it commits. The pass must end before the gateway's claim on
+the topic expires."""
 
 
 def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[Any]) -> Outcome:
@@ -206,7 +207,7 @@ class _Table:
         return False
 
     def _basis(self, metadata: TableMetadata) -> tuple[object, ...]:
-        """Returns all that the rows of a pass depend on."""
+        """Returns the metadata that a pass depends on. It must not change before the commit."""
         layout = metadata.current_schema_id, metadata.last_column_id, metadata.default_spec_id
         offsets = metadata.properties.get(self._property)
         return metadata.table_uuid, metadata.location, layout, offsets
