@@ -37,7 +37,6 @@ class _MainGroup(GroupWithGlobalOptions):
         super().__init__(**settings | {"commands": CommandTable()})
 
     def list_commands(self, ctx: object) -> list[str]:
-        """Returns the names without loading the commands."""
         return list(self.commands)
 
 

@@ -18,8 +18,8 @@ from holdfast_kvstore.runtime.progress import START_S_MAX
 
 LOCK_FILE = "up.lock"
 _START_DEADLINE_S = 2 * START_S_MAX
-"""The parent's wait for the cluster to start. It is longer than the deadlines of the startup steps,
-so that the user sees their more specific errors first."""
+"""How long the parent waits for the cluster to start. Each startup step has a shorter deadline, so
+that the user sees the step's more specific error instead of this timeout."""
 _FLOCK = struct.Struct("hhqqi4x")
 """Linux's `struct flock`: type, whence, start, length and process id."""
 
@@ -87,7 +87,7 @@ class UpProcess:
             self._descriptor = os.open(directory / LOCK_FILE, os.O_RDONLY)
 
     def pid(self) -> int | None:
-        """Returns the process id: None if it is not running, and 0 in another PID namespace."""
+        """Returns its id, None if it is not running, or 0 if it is in another PID namespace."""
         if self._descriptor is None:
             return None
         query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)

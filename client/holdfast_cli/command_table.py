@@ -69,7 +69,7 @@ _PANELS: dict[str, dict[str, str]] = {
         "completion": "running.completion:completion",
     },
 }
-"""The commands by their panel in `holdfast --help`, each with its import path below `commands`."""
+"""The commands, grouped as in `holdfast --help`. Import paths are relative to `commands`."""
 _PANEL_OF = {name: panel for panel, commands in _PANELS.items() for name in commands}
 _EPILOG = "For connection options such as --address and --tenant, see `holdfast --help`."
 _OFFLINE = ("up", "down", "logs", "metanode", "datanode", "completion", "recover")

@@ -123,9 +123,9 @@ class ConnectionOptions:
         identity = self.identity()
         if not self.key and not identity:
             self.required("tenant")
-        # Only a reference is accepted, because other users can see a command line.
+        # `key` must be a reference such as file:PATH, as other users can read a command line.
         key = None if identity else load_api_key(self.required("key"))
-        # An access key identifies its own tenant, so the context file's tenant is ignored for it.
+        # An access key names its tenant, so with one the context file's tenant is ignored.
         needs_tenant = self.is_tenant_given or (key is not None and not split_token(key))
         opened = connect(
             address,

@@ -1,4 +1,4 @@
-"""Options that several commands share, their parsers, and the question that --yes answers."""
+"""Options that several commands share, their parsers, and the confirmation prompt."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def _show_version(wanted: bool) -> None:
 
 
 def _option(help_text: str, names: list[str], variables: list[str]) -> object:
-    # The help text names the variable, because Typer's own note is too wide for 80 columns.
+    # Name the environment variable in the text: Typer's own note does not fit in 80 columns.
     return typer.Option(
         *names,
         envvar=variables,

@@ -67,8 +67,8 @@ class IssuedKey(NamedTuple):
 def issue_key(issue: Callable[[], IssuedKey], path: Path | None, force: bool) -> None:
     """Prints the key that `issue` creates, or writes it to `path`.
 
-    The cluster keeps only a hash of the key, so the file is opened before the key is issued, and a
-    key that cannot be written is printed.
+    The cluster keeps only a hash of the key, so a lost key cannot be shown again. The file is
+    therefore opened before the key is issued. If the write still fails, the key is printed.
     """
     if path is None:
         _print_key(issue())

@@ -58,9 +58,10 @@ def _report(error: Exception) -> None:
 
 
 def _obey_signals(node: DataNode) -> None:
-    """Handles signals in a separate thread, so that a handler never deadlocks with the main one.
+    """Handles signals in a separate thread, so that a handler cannot deadlock the main thread.
 
-    The wakeup pipe works whichever thread the kernel delivers the signal to.
+    That thread reads the signals from the wakeup pipe, which Python writes to no matter which
+    thread receives a signal.
     """
     answers: dict[int, Callable[[], None]] = {
         signal.SIGTERM: node.stop,

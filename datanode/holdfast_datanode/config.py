@@ -75,17 +75,18 @@ class ServingConfig(_Section):
     """How long a thread busy-polls before it sleeps, which trades CPU time for latency; 0 turns it
     off. By default it polls for 200 us, and only while small requests follow each other closely."""
     connections_max: int | None = Field(default=None, ge=1, le=262_144)
-    """Maximum connections. By default, what the node's limit of open files and its memory allow,
-    from 1,024 to 65,536. A client opens two (`connections_per_node`). An eighth, from 4 to 1,024,
-    is reserved for other data nodes (a quarter if the maximum is below 16), and one tenant may use
-    15/16 of the rest."""
+    """Maximum connections. The default is from 1,024 to 65,536, depending on the node's memory and
+    its limit of open files. A client opens two (`connections_per_node`). An eighth of the maximum,
+    from 4 to 1,024, is reserved for other data nodes (a quarter if the maximum is below 16). One
+    tenant can use 15/16 of the rest."""
     grant_mib_max: int = Field(default=256, ge=16, le=65_536)
-    """Put payload that one connection may have been granted but not yet sent."""
+    """Limit on the put payload that the node has permitted one connection to send, and has not yet
+    received."""
     tenant_mib_in_flight_max: int = Field(default=1024, ge=16, le=1 << 20)
-    """Put payload that all connections of one tenant may have been granted but not yet sent."""
+    """The same limit as `serving.grant_mib_max`, but for all connections of one tenant together."""
     pin_mib_max: int = Field(default=1024, ge=1, le=1 << 20)
-    """Memory that responses in flight to one tenant may pin. One connection may use half. Beyond
-    the limit, keys return busy."""
+    """Memory that responses in flight to one tenant can pin. One connection can use half. Beyond
+    the limit, the node answers "busy" for further keys."""
     idle_deadline_ms: int = Field(default=300_000, ge=1_000, le=86_400_000)
     """Idle time after which a connection is closed."""
 
@@ -94,15 +95,17 @@ class QosConfig(_Section):
     """How tenants share this node."""
 
     network_mib_per_s: int = Field(default=0, ge=0, le=1 << 20)
-    """Bandwidth of the node's network ports in each direction, less a few percent. The node keeps
-    to this rate, so that it decides which tenant waits. With 0, the NIC decides."""
+    """Bandwidth of the node's network ports in each direction, less a few percent. The node limits
+    itself to this rate, so that its own scheduler decides which tenant waits. With 0, the NIC's
+    queue decides."""
     repair_weight: int = Field(default=1, ge=1, le=1000)
     """Weight of reads and writes for rebalancing and repair, relative to tenants' weights."""
     short_turn_kib: int = Field(default=128, ge=16, le=2048)
-    """Payload that a connection moves in one turn while another tenant makes small requests. Less
-    lowers that tenant's latency, and costs throughput."""
+    """Payload that a connection transfers in one scheduling turn while another tenant makes small
+    requests. A smaller value lowers that tenant's latency, but reduces throughput."""
     credit_mib: int = Field(default=32, ge=0, le=4096)
-    """Credit for a tenant that pauses: it keeps its share while others transfer this much."""
+    """Scheduling credit that an idle tenant can accumulate. A tenant that pauses loses none of its
+    share until other tenants have transferred this much."""
     wait_percent_max: int = Field(default=70, ge=10, le=100)
     """A request that would wait for more than this part of its deadline returns busy at once."""
 
@@ -111,8 +114,8 @@ class RdmaConfig(_Section):
     """Settings for RDMA, with which NICs move payload between this node and its clients."""
 
     enabled: bool = True
-    """Offers RDMA to clients if the machine has a device. With `[tls]`, it also takes
-    `rdma.insecure_network`."""
+    """Offers RDMA to clients if the machine has a device. With `[tls]`, `rdma.insecure_network`
+    must be set too."""
     insecure_network: bool = False
     """Allows RDMA on a node with `[tls]`. RDMA traffic is not encrypted."""
     device: PortChoice = ""
@@ -124,9 +127,10 @@ class RdmaConfig(_Section):
     service_level: int = Field(default=0, ge=0, le=15)
     """Service level in both directions. On Ethernet it is the VLAN priority."""
     pairs_max: int | None = Field(default=None, ge=1, le=65_536)
-    """Maximum queue pairs for each of `serving.reactors`. One tenant may use 15/16 of them. Each
-    takes 512 KiB once it is used. By default, the node has one for each connection, up to 32,768
-    and within half of the memory beside the arena, and each reactor has at least 512."""
+    """Maximum queue pairs for each of `serving.reactors`. One tenant can use 15/16 of them. Each
+    pair takes 512 KiB once it is used. By default, the node allows one pair per connection, but at
+    most 32,768, and no more than fit in half of the memory outside the arena. The default is at
+    least 512 per reactor."""
 
 
 class WorkersConfig(_Section):
@@ -157,8 +161,8 @@ class WorkersConfig(_Section):
         le=10_800,
         validation_alias=AliasChoices("orphan_gc_after_s", "leftover_after_s"),
     )
-    """Age at which orphaned cache chunks, too few to read their block, are deleted. Flash records
-    ages of up to four hours."""
+    """Age at which the chunks of a cache block are deleted if too few remain to read it. Flash can
+    record ages of up to four hours."""
     torn_after_s: int = Field(
         default=7 * 86_400,
         ge=3_600,
@@ -184,8 +188,9 @@ class FlashConfig(_Section):
     """File or block device for the SSD tier. A file is created and preallocated at the first
     start."""
     host_drives: Annotated[tuple[Path, ...], Field(max_length=HOST_DRIVES_MAX, strict=False)] = ()
-    """The `flash.path` of every data node of this host, in the same order for all. The node then
-    keeps to its share of the cores, on its drive's NUMA node, and prefers that node's memory."""
+    """The `flash.path` of every data node of this host, in the same order for all. If it is set,
+    the node runs only on its share of the cores of its drive's NUMA node, and prefers that NUMA
+    node's memory."""
     size_mib: int = Field(default=0, ge=0, le=1 << 26)
     """Size of the file, at least 64. A device is used whole."""
     write_mib_per_s: int = Field(default=0, ge=0, le=1 << 20)
@@ -196,8 +201,9 @@ class FlashConfig(_Section):
     """Reserves the flash for durable blocks: cache blocks stay in memory, and the node's weight
     and reported cache size are those of its memory."""
     accept_old_image: bool = False
-    """Serves an old image of the flash without waiting for other nodes to confirm its blocks.
-    Blocks of durable spaces that were deleted since may come back."""
+    """Serves an old image of the flash, such as a restored disk snapshot, without waiting for other
+    nodes to confirm its blocks. Durable blocks that were deleted after the image was taken may come
+    back."""
 
     @model_validator(mode="after")
     def _check(self) -> FlashConfig:
@@ -311,7 +317,6 @@ class DataNodeConfig(_Section):
 
     @property
     def arena_bytes(self) -> int:
-        """The memory for blocks, in bytes."""
         return self.arena_mib * MIB
 
     @property
@@ -326,7 +331,6 @@ class DataNodeConfig(_Section):
 
     @property
     def nodes_ca_file(self) -> Path | None:
-        """The CA that verifies data nodes."""
         return (self.tls.ca_file if self.tls else None) or self.members_authority
 
     @property

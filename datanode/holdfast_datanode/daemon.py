@@ -86,7 +86,6 @@ class DataNode:
         self._ending.set()
 
     def pause_workers(self) -> None:
-        """Pauses background work after the steps that are running."""
         for thread in self._jobs.threads:
             thread.pause()
 
@@ -123,8 +122,8 @@ class DataNode:
         self._limits = serving_limits(config, raise_descriptor_limit(), room_for_memory())
         check_memory(config)
         if config.metrics.listen is not None:
-            # Check the port now. Failing after the node serves would make it flap as systemd
-            # retries.
+            # Check the metrics port early. If the node failed on it after joining, each restart by
+            # systemd would mark the node up and down again.
             with ExitStack() as taken:
                 reserve_address(taken, config.metrics.listen)
         secret, ca_path = load_secret(config.secret), config.members_authority
@@ -241,8 +240,9 @@ class DataNode:
     ) -> tuple[Node, Identity]:
         """Builds and starts the native node, and joins the cluster with its current address.
 
-        Building needs the node id. A new node therefore reserves its address and joins first. Any
-        other node is reachable before it joins. If it was removed and gets a new id, it is rebuilt.
+        The native node cannot be built without a node id. So a new node reserves its address and
+        joins first, to get an id. A node that has an id starts listening first, and then joins. If
+        the join assigns a new id because the node was removed, the native node is built again.
         """
         config = self._config
         listen = config.listen
@@ -316,7 +316,6 @@ class DataNode:
         )
 
     def _takes_durable(self) -> bool:
-        """Returns whether the node has working flash with a share for durable blocks."""
         flash = self._config.flash
         if self._node is None or flash.path is None or not flash.durable_percent:
             return False

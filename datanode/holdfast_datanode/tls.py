@@ -29,9 +29,9 @@ class _Credentials:
 
 
 class NodeTls:
-    """The node's certificate, and the CA of its peers. Raises ConfigInvalid for a wrong file.
+    """The node's certificate, and the CA of its peers. Raises ConfigInvalid for an invalid file.
 
-    A node without a certificate still needs the CA while others of its cluster have one.
+    A node without its own certificate still needs the CA, to connect to peers that use TLS.
     """
 
     def __init__(self, config: DataNodeConfig) -> None:

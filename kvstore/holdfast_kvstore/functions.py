@@ -11,8 +11,9 @@ FUNCTION_PROPERTY = "holdfast.function"
 SOURCE_PROPERTY = "holdfast.function.topic"
 """The property that names the source topic, if the function also reads one."""
 BASELINE_PROPERTY = "holdfast.function.baseline"
-"""Set to the source topic's name once the function has committed an offset in every partition. A
-partition without an offset must then be newer, so all records dropped from it count as lost."""
+"""The property that is set to the source topic's name once the function has committed an offset in
+every partition. A partition without an offset must then have been added later, so the function
+should have seen all its records, and any that were dropped count as lost."""
 _METADATA = re.compile(r"lost=([0-9]{1,18})\0?")
 """The metadata of a committed offset. confluent-kafka appends its C string's terminating NUL."""
 
@@ -34,7 +35,7 @@ class Progress(NamedTuple):
         return f"lost={self.lost}" if self.lost else ""
 
     def lost_before(self, start_offset: int, restore_gaps: Sequence[int]) -> int:
-        """Returns the total of lost events, given that records before `start_offset` are gone."""
+        """Returns `lost` plus the unread events before `start_offset`, which have been dropped."""
         return self.lost + used_offsets(self.offset, start_offset, restore_gaps)
 
 

@@ -38,7 +38,8 @@ class Limits:
     groups_max: int = 1 << 20
     """Placement groups of one cluster."""
     places_max: int = 3 << 20
-    """The number of groups times their width. Each takes two bytes in a single Raft log entry."""
+    """The size of the owner table: groups times owners per group. At two bytes for each owner, the
+    table must fit one Raft log entry."""
     groups_per_node_planned: int = 100
     """Placement groups at creation for each node that the cluster is planned to have."""
     nodes_max: int = 4_096

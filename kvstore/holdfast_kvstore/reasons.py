@@ -65,8 +65,8 @@ class Reason(StrEnum):
     WAIT = "wait"
     """Nothing was changed: send the call again in a moment."""
     ADOPT = "adopt"
-    """The write's data may still be at the volume's previous home. Have it copied to the new home,
-    and then commit again."""
+    """The write's data may still be at the volume's previous home. The caller must have it copied
+    to the new home, and then commit again."""
     LINK_FAILED = "link_failed"
     """The other site did not respond."""
     NOT_APPLIED = "not_applied"

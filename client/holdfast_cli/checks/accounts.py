@@ -18,7 +18,7 @@ _ADVICE = (
 
 
 def check_accounts(tenants: Iterable[pb.TenantInfo]) -> list[Finding]:
-    """Returns a finding for each of the fullest tenants that are near their limit, or at it."""
+    """Returns a note for each tenant that is near its metadata limit, up to `_TENANTS_MAX`."""
     shares = [
         (it.account.metadata_bytes / limit_bytes, it.name, limit_bytes)
         for it in tenants

@@ -10,8 +10,8 @@ from holdfast_cli.output.nodes import maintenance_lines
 
 _SUBJECT = "durable capacity"
 _NEARLY_ALL_CONNECTIONS = 0.75
-"""The share of its connection limit at which a node is reported. It is below 82 %, the lowest share
-at which a node starts to refuse a single tenant's connections."""
+"""A node is reported once it uses this fraction of its connection limit. The report must come
+before any refusal, and a node can refuse a tenant's connections from 82 % of the limit on."""
 _RAISE_CONNECTIONS = (
     "raise the node's limit of open files (LimitNOFILE=), from which the default follows, or set a "
     "higher serving.connections_max; or lower the clients' connections_per_node"
@@ -35,8 +35,8 @@ def check_connections(admin: AdminClient) -> list[Finding]:
 
 
 def check_durable_capacity(admin: AdminClient) -> list[Finding]:
-    """Returns a finding for each node that is short of durable capacity, or else one for the whole
-    cluster. Returns none without durable spaces. Raises the cluster's errors."""
+    """Returns a finding for each node that is short of durable capacity, or one summary if no node
+    is. Returns [] if there are no durable spaces. Raises the cluster's errors."""
     found = admin.status()
     if not found.durable_spaces:
         return []
@@ -48,7 +48,7 @@ def check_durable_capacity(admin: AdminClient) -> list[Finding]:
 
 
 def check_problems(admin: AdminClient) -> list[Finding]:
-    """Returns one finding for each problem in the cluster's status, and for each maintenance."""
+    """Returns a finding for each problem in the cluster's status and each host in maintenance."""
     found = admin.status()
     return [
         (problem if each.is_urgent else note)(each.check.replace("_", " "), each.found, each.advice)

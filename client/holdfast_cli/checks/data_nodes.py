@@ -74,7 +74,7 @@ def _config_files(folder: Path) -> list[Path]:
     files = sorted(file for file in folder.iterdir() if file.match("datanode*.toml"))
     if not (folder / "install.env").exists():
         return files
-    # Skip the files of nodes that install.env no longer lists: the installer does not delete them.
+    # The installer leaves the files of removed nodes behind, so use only those in install.env.
     installed = re.split(r"[\s=']", (folder / "install.env").read_text())
     return [file for file in files if file.name in installed]
 

@@ -61,7 +61,8 @@ def check_direct_io(folder: Path) -> list[Finding]:
 
 
 def check_clock() -> list[Finding]:
-    """Checks that the kernel's clock is synchronized, because credentials contain a timestamp."""
+    """Checks that the kernel's clock is synchronized. Credentials contain a timestamp, and are
+    refused if the clocks of two hosts differ too much."""
     library = ctypes.CDLL(None, use_errno=True)
     timex = ctypes.create_string_buffer(_TIMEX_BYTES)
     state = library.adjtimex(timex)

@@ -14,7 +14,7 @@ _OPTIONS = (("data_nodes", "--data-nodes"), ("arena_mib", "--arena-mib"))
 
 
 def check_arenas(layout: LocalLayout) -> None:
-    """Raises InvalidArgument if free memory cannot hold the arenas, which startup pre-faults."""
+    """Raises InvalidArgument if the arenas, which are allocated at startup, exceed free memory."""
     free_bytes = room_for_memory()
     if free_bytes is None:
         return

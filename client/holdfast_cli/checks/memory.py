@@ -90,7 +90,8 @@ def check_limits() -> list[Finding]:
 
 
 def _may_lock_anything() -> bool:
-    """Returns whether CAP_IPC_LOCK lifts the limit. It has no effect in a user namespace."""
+    """Returns whether CAP_IPC_LOCK exempts this process from the limit on locked memory. The
+    capability has no effect in a user namespace."""
     users = Path("/proc/self/uid_map")
     if users.exists() and users.read_text().split() != _ALL_USERS:
         return False

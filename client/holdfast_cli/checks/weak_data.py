@@ -9,7 +9,8 @@ from holdfast_cli.output.console import counted
 
 
 def check_weak_data(admin: AdminClient) -> list[Finding]:
-    """Returns a finding for each volume or topic with weak or changing redundancy."""
+    """Returns a finding for each volume or topic that is being re-encoded, or has less redundancy
+    than the cluster could give it."""
     try:
         found = admin.weak_data()
     except Unsupported:  # The metadata nodes run an earlier release.

@@ -47,7 +47,8 @@ def with_a_node_for_each_drive(services: Sequence[Service], folder: OutputFolder
 
 
 def _keep_single_drive(node: Service, numbers: dict[str, int]) -> None:
-    """Records the drive of a host's only node as number 0, in case `drives` is set later."""
+    """Records the drive of a host that has a single data node as drive number 0. The node then
+    keeps its identity if the host's `drives` is set later."""
     path = setting(node.settings, "flash.path")
     if not isinstance(path, str):
         return
@@ -136,7 +137,7 @@ def _arena_mib(settings: Settings, nodes: int) -> int:
 
 
 def _distinct_settings(settings: Settings, node: Service) -> Settings:
-    """Returns the configured ports and paths, made unique for this node by its drive number."""
+    """Returns the configured ports and paths, each made unique with the node's drive number."""
 
     def shifted(address: object) -> str:
         host, _, port = str(address).rpartition(":")

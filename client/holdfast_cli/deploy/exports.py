@@ -41,7 +41,7 @@ class ScheduledExport:
 
     @property
     def folders(self) -> list[str]:
-        """The folder that the host must have, if the URL names one."""
+        """The local folder that a file:// URL names, as a list. It is empty for other URLs."""
         return [self.url.removeprefix("file://")] if self.url.startswith("file://") else []
 
     def files(self, members: Sequence[str]) -> dict[str, bytes]:

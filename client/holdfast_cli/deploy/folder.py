@@ -32,7 +32,7 @@ class OutputFolder:
         self._private: dict[str, bytes] = {}
 
     def kept(self, name: str, create: Callable[[], bytes]) -> bytes:
-        """Returns a private file that must never change. Only the first call creates it."""
+        """Returns a file of `private/` that is created once and must never change."""
         known: list[str] = self.state.setdefault("kept", [])
         content = self.read(name)
         if content is None:
@@ -139,7 +139,7 @@ def locked_folder(path: Path) -> Iterator[OutputFolder]:
 
 
 def write_private_file(path: Path, content: bytes) -> None:
-    """Replaces a file atomically. Only the owner can read it, or enter a folder made for it."""
+    """Replaces a file atomically. The file and any new parent folders are private to the owner."""
     for parent in reversed(path.parents):
         if not parent.exists():
             parent.mkdir(0o700)

@@ -68,7 +68,7 @@ def generate(cluster_file: Path, output: Path, renew: bool) -> Generated:
 
 
 def _context(path: Path, members: list[str]) -> bytes:
-    """Returns the operator's context file. A tenant and a key that were added to it stay."""
+    """Returns the operator's context file, keeping any tenant and key that the user has added."""
     values = read_toml(path, "context file") if path.exists() else {}
     values |= {
         "address": ",".join(members),

@@ -59,8 +59,8 @@ class HostFolders:
         metanodes = [service for service in services if service.role == METANODE]
         self._members = [node.address for node in metanodes]
         self._membership = membership_settings(metanodes, folder.state)
-        # `planned_nodes` keeps its value from the first run. Only bootstrap uses it, and an update
-        # would change the files of the metadata hosts whenever a data node is added.
+        # Keep `planned_nodes` as the first run set it. The cluster reads it only at bootstrap, so
+        # updating it for each new data node would needlessly change the metadata hosts' files.
         datanodes = sum(service.role == DATANODE for service in services)
         self._planned_nodes: int = folder.state.setdefault("planned_nodes", max(4, datanodes))
 
@@ -137,7 +137,7 @@ class HostFolders:
         host.extras.add(GATEWAYS[service.role].extra)
 
     def _url_of(self, role: str, near: str) -> str:
-        """Returns the URL of a gateway, on the host `near` if that has one."""
+        """Returns the URL of a gateway of kind `role`, preferably of one on the host `near`."""
         others = [service for service in self._services if service.role == role]
         if not others:
             raise ConfigInvalid(f"it needs a section [gateway.{role}], or the setting {role}_url")

@@ -30,8 +30,8 @@ def membership_settings(nodes: Sequence[Service], state: dict[str, Any]) -> dict
         if known[str(number)]["initial"]
     ]
     added = [node.address for node in nodes if not known[str(ids[node.host])]["initial"]]
-    # The initial members also get the addresses of the members that were added later. One that has
-    # lost its disk must ask those too whether the cluster exists already.
+    # Give the initial members the addresses of the later ones too. An initial member that has lost
+    # its disk must also ask the later members whether the cluster already exists.
     later = {"join": added} if added else {}
     settings = {}
     for node in nodes:

@@ -80,7 +80,8 @@ def datanode_settings(node: Service, members: Sequence[str]) -> Settings:
 
 
 def listen_address(service: Service) -> str:
-    """Returns the address to bind: the host's own if it is an IP address, and otherwise all."""
+    """Returns the address to bind: the host's IP address, or the wildcard address if the host is
+    given by name or has rails."""
     if is_ip_address(service.host) and not service.settings.get("rails"):
         return service.address
     # Do not bind a host name, because on the host itself it often resolves to a loopback address.

@@ -1,4 +1,4 @@
-"""Recognizes one file behind two names: through a mount, the S3 gateway or a symbolic link."""
+"""Recognizes two paths to the same file, such as through a mount, the S3 gateway or a link."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Aliases:
         return inner[len(outer) :] if inner.startswith(outer) else None
 
     def overlap(self, first: Location, second: Location) -> bool:
-        """Returns whether two trees have a part in common, also through the mounts within them."""
+        """Returns whether two trees overlap, directly or through volumes mounted in them."""
         return any(
             self.path_within(a, b) is not None or self.path_within(b, a) is not None
             for a in self.parts_of(first)
@@ -57,7 +57,7 @@ class Aliases:
         )
 
     def parts_of(self, tree: Location) -> list[Location]:
-        """Returns a directory, and the mounts of volumes below it."""
+        """Returns `tree` itself, and the mount point of each volume that is mounted below it."""
         if not tree.is_local:
             return [tree]
         top = os.path.join(os.path.realpath(tree.path), "")  # noqa: PTH118 - keeps the final "/"
@@ -110,7 +110,7 @@ def _mount_table() -> list[_Mount]:
         for mount in parse_mounts(OWN_TABLE.read_bytes()):
             root, point, source = map(os.fsdecode, (mount.root, mount.point, mount.source))
             url = source.removeprefix(SCHEME) if source.startswith(SCHEME) else ""
-            # The root of a bind mount is a directory within the mount that it was made from.
+            # For a bind mount, `root` is the subdirectory of the original mount that it shows.
             volume, _, path = f"{url}{root.rstrip('/')}/".partition("/")
             mounts.insert(0, _Mount(f"{point.rstrip('/')}/", volume, path))
     return sorted(mounts, key=lambda mount: -len(mount.point))

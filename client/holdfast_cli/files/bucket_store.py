@@ -22,7 +22,7 @@ from holdfast_cli.files.store import CHUNK_BYTES, HEADERS, FileError, IsExcluded
 from holdfast_kvstore.objects.s3_attributes import HEADER_NAME, decode_header, encode_header
 
 _SOURCE_TIME = "holdfastmtime"
-"""The metadata key that stores the source file's mtime, as an object's own cannot be set.
+"""The metadata key for the source file's mtime, which cannot be set as the object's own time.
 
 The key has no separator: Azure allows no "-" in it, and some proxies drop headers with a "_".
 """
@@ -31,7 +31,7 @@ _LISTINGS_AHEAD = 8
 _RESERVED = re.compile(
     r"(?i)content-?(type|disposition|encoding|language)|cache-?control|storage-?class"
 )
-"""Reserved metadata names, which obstore would send as HTTP headers instead."""
+"""Names that user metadata cannot have, because obstore would send them as HTTP headers."""
 _In = TypeVar("_In")
 _Out = TypeVar("_Out")
 
@@ -190,12 +190,13 @@ def _marker_time_ns(listing: Listing | HoldfastError) -> int | None:
         return None
     if listing.marker:
         return listing.marker.mtime_ns
-    # obstore hides Azure's marker objects, but an empty directory must have one.
+    # An empty directory can exist only through a marker object, which obstore hides on Azure.
     return None if listing.objects or listing.directories else time.time_ns()
 
 
 def _each(call: Callable[[_In], _Out], inputs: Sequence[_In]) -> list[_Out | FileError]:
-    """Calls `call` on the inputs in parallel. After a retryable error, the rest fail at once."""
+    """Calls `call` on the inputs in parallel. After one retryable error, the remaining inputs get
+    that error without a call."""
     outages: list[HoldfastError] = []
 
     def attempt(value: _In) -> _Out | FileError:

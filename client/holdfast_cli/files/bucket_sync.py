@@ -50,7 +50,8 @@ def is_copied(source: Store, destination: Store, new: Item, old: Item | None) ->
                 new.mtime_ns == destination.source_time_ns(old.path)
             )
         assert isinstance(source, BucketStore), "one end is a bucket"
-        # A rewritten object may keep its old metadata, so the ETag must confirm the stored mtime.
+        # The source's mtime in an object's metadata can survive a rewrite of the object. So trust
+        # it only if the destination's content also matches the object's ETag.
         return not has_other_content(new, old) or (
             old.mtime_ns == source.source_time_ns(new.path)
             and matches_etag(new.etag, destination.read(old))

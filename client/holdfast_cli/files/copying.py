@@ -49,7 +49,8 @@ class Destination:
         self._taken.add(target.path)
 
     def holds(self, source: Location, item: Item) -> bool:
-        """Returns whether `source` is in the destination, where another source could replace it."""
+        """Returns whether `source` lies in the destination, where copying another source could
+        overwrite it."""
         if not self._has_several_sources:
             return False
         if source.volume is None:

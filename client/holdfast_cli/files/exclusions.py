@@ -33,7 +33,7 @@ class Exclusions:
 
     patterns: tuple[re.Pattern[str], ...] = ()
     top: str = ""
-    """The prefix added to each path before matching: the tree's name and "/", or empty."""
+    """The name of the copied tree and "/", or empty. It is put before each path for matching."""
 
     @classmethod
     def parse(cls, patterns: Iterable[str]) -> Exclusions:
@@ -41,7 +41,7 @@ class Exclusions:
         return cls(tuple(map(_compiled, patterns)))
 
     def below(self, name: str) -> Exclusions:
-        """Returns these exclusions with the tree's name, if any, as the prefix of every path."""
+        """Returns a copy that matches each path as if it were in a directory called `name`."""
         return replace(self, top=name and f"{name}/")
 
     def matches(self, path: str) -> bool:

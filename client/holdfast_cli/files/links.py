@@ -13,12 +13,12 @@ def followed(volume: Volume, path: str, *, to_write: bool = False) -> str:
     except NotFound:
         if path.endswith("/"):
             raise
-    # Retry with a final "/", which a link to one of its own ancestors needs to be resolved.
+    # A link to one of its own parent directories resolves only with a final "/", so add one.
     return followed(volume, f"{path}/", to_write=to_write)
 
 
 def in_real_directory(volume: Volume, path: str, *, to_write: bool = False) -> str:
-    """Resolves the links in a path, except for a final link that no "/" follows."""
+    """Resolves the links in a path's directories, but not a link after its last "/"."""
     directory, slash, name = path.rpartition("/")
     return followed(volume, directory + slash, to_write=to_write) + name
 

@@ -145,7 +145,7 @@ class LocalStore:
             os.close(file)
 
     def begin_directory(self, item: Item) -> None:
-        # Set the final group and other bits now, so that entries are not exposed during the copy.
+        # Restrict group and others now, so that they cannot access the entries during the copy.
         mode = _PERMISSIONS if item.mode is None else item.mode & _PERMISSIONS | stat.S_IRWXU
         if not item.path:
             self._create_root(mode)
@@ -178,7 +178,6 @@ class LocalStore:
 
     @contextlib.contextmanager
     def _opened(self, components: Sequence[str], *, create: bool = False) -> Iterator[int]:
-        """Yields the descriptor of a directory below the root."""
         if create:
             self._create_root(_PERMISSIONS)
         directory = os.open(self._root, _DIRECTORY)

@@ -33,7 +33,7 @@ class Location:
     durable: bool = False
     """Whether local writes are synced."""
     guard: NameGuard | None = None
-    """Set for a location in a volume. All locations derived from one argument share one guard."""
+    """The guard for writes to a volume, or None elsewhere. Derived locations share it."""
     bucket: Bucket | None = None
     checksums: bool = True
     """Whether what is read from a bucket is checked against its ETag."""
@@ -113,7 +113,6 @@ class Location:
         return self._store(self.prefix)
 
     def parent(self) -> Store:
-        """Returns the store of the directory that contains this location."""
         return self._store(self.path.removesuffix(self.name))
 
     def _store(self, root: str) -> Store:
@@ -132,7 +131,8 @@ class Location:
         return item
 
     def existing(self, *, follow: bool = True) -> Item | None:
-        """Returns the entry here, or None if it is missing or the access key may not stat it.
+        """Returns the entry here, or None if it is missing or the caller lacks permission to see
+        it.
 
         `follow` applies only to local symbolic links.
         """
@@ -145,7 +145,7 @@ class Location:
         return bool(self.volume and other.volume and self.volume.name == other.volume.name)
 
     def check_may_go_to(self, destination: Location) -> None:
-        """Raises PermissionDenied if a residency policy keeps this volume out of buckets."""
+        """Raises PermissionDenied for a copy to a bucket that a residency policy forbids."""
         if self.volume is not None and destination.bucket is not None:
             check_may_leave(self.volume)
 
@@ -163,7 +163,7 @@ class Locations:
         self._open_bucket = cache(open_bucket)
 
     def parse(self, text: str) -> Location:
-        """Parses a path or URL. `file://` becomes a local path, which keeps links and modes."""
+        """Parses a path or URL. `file://` is treated as a local path, to keep links and modes."""
         if not is_bucket_url(text):
             return Location.parse(self._cluster, text)
         root, path = split_bucket_url(text)

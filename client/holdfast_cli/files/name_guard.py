@@ -39,7 +39,7 @@ class NameGuard:
         self._directories: set[str] = set()
         """The directories that the command writes into, without their final "/"."""
         self._was_missing: dict[str, bool] = {}
-        """The parent directories that have passed the check, and whether each was missing then."""
+        """The parent directories known not to be files. The value is True if one did not exist."""
 
     def check(self, path: str) -> None:
         """Raises NotADirectory if a file is in the way of a directory's path."""
@@ -48,7 +48,7 @@ class NameGuard:
 
     @contextlib.contextmanager
     def writing(self, path: str) -> Iterator[None]:
-        """Reserves one path while the block writes it. Raises the error of a conflict."""
+        """Like `writing_all` for one path, but raises the error if there is a conflict."""
         with self.writing_all([path]) as (error,):
             if error is not None:
                 raise error
@@ -56,7 +56,7 @@ class NameGuard:
 
     @contextlib.contextmanager
     def writing_all(self, paths: Sequence[str]) -> Iterator[list[HoldfastError | None]]:
-        """Reserves the paths while the block writes them, and yields each one's conflict or None.
+        """Reserves the paths for the `with` block. Yields each path's conflict error, or None.
 
         The path of a directory ends with "/".
         """

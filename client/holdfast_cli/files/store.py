@@ -28,14 +28,14 @@ IsExcluded = Callable[[str], bool]
 
 
 class Url(NamedTuple):
-    """A URL of the form `holdfast://volume[@snapshot]/path`. The path is literal."""
+    """A URL of the form `holdfast://volume[@snapshot]/path`. The path is not percent-decoded."""
 
     volume: str
     path: str
 
 
 def is_url(text: str) -> bool:
-    """Returns whether an argument is meant as a URL. A mistyped one must not name a local file."""
+    """Returns whether `text` resembles a URL, so that a mistyped URL is not taken for a file."""
     return _LIKE_URL.match(text) is not None
 
 
@@ -57,7 +57,7 @@ def url_of(volume: str, path: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A file, directory or symbolic link. "special" is a device, a pipe or a socket."""
+    """A file, directory or symbolic link. The kind "special" is a device, a pipe or a socket."""
 
     path: str
     """The path relative to the store's root. A directory's path is empty or ends with "/"."""
@@ -70,7 +70,7 @@ class Item:
     target: str = ""
     etag: str = ""
     linked_path: str = ""
-    """If the item is a followed symbolic link in a volume: its target's path in the volume."""
+    """The target's path in the volume, if this item was reached through a symbolic link."""
     metadata: Mapping[str, str] | None = field(default=None, compare=False)
     """User metadata. Like `headers`, it is set only in a copy from or to a bucket."""
     headers: Mapping[str, str] | None = field(default=None, compare=False)

@@ -31,7 +31,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.text import printable
 
 _TIMEOUTS_MAX = 256
-"""Files that may time out in a row before the command gives up on the rest."""
+"""The number of consecutive files that can time out before the command aborts."""
 _SMALL_FILE_BYTES = 1 << 20
 _BATCH_FILES = 128
 
@@ -109,7 +109,7 @@ class Copy(NamedTuple):
 
 
 class Transfer:
-    """One thread adds copies within a `with` block, and leaving the block waits for them.
+    """Runs copies in parallel. One thread adds them in a `with` block, whose end waits for them.
 
     With `move`, each source is deleted once its copy was acknowledged.
     """
@@ -151,7 +151,7 @@ class Transfer:
             self.submit(partial(self._copy_one, copy))
 
     def add_mode(self, copy: Copy) -> None:
-        """As `add`, but copies only the mode of a file that the destination has."""
+        """Queues a change of an existing destination file's mode to that of its source."""
         if self.failures.is_fatal:
             self.failures.exit_if_any()
         self.submit(partial(self._copy_mode, copy))
@@ -161,7 +161,7 @@ class Transfer:
         self._running.add(self._workers.submit(task))
 
     def drain(self) -> None:
-        """Waits until everything that was added is done, except for directories."""
+        """Waits for all queued work. The directories' attributes are set later."""
         self._send_batch()
         self._wait_until_at_most(0)
 
@@ -264,7 +264,7 @@ class Transfer:
                 copy.source.remove(copy.item)
             except (NotEmpty, OSError) as error:
                 is_occupied = isinstance(error, NotEmpty) or error.errno == errno.ENOTEMPTY
-                # A directory stays if one of its files failed, which was already reported.
+                # A file that failed to move keeps its directory non-empty. Report only the file.
                 if not (is_occupied and self.failures.count):
                     raise
 
@@ -288,7 +288,6 @@ class Transfer:
                 self._remove_source(copy)
 
     def advance(self, files: int, nbytes: int) -> None:
-        """Adds completed files and copied bytes to the progress."""
         with self._lock:
             self.files += files
             self.copied_bytes += nbytes
@@ -320,7 +319,6 @@ class Transfer:
 
 
 def _open(copy: Copy) -> tuple[Item, Iterator[bytes]]:
-    """Returns an entry with the metadata that its copy keeps, and its content."""
     source, item = copy.source, copy.item
     if isinstance(source, BucketStore):
         return source.open(item)
@@ -333,7 +331,6 @@ def _open(copy: Copy) -> tuple[Item, Iterator[bytes]]:
 def _read_small(
     source: Store, destination: Store, items: list[Item]
 ) -> list[tuple[Item, bytes] | FileError]:
-    """Returns each file's entry with its metadata, and its content, or else its error."""
     if isinstance(source, BucketStore):
         return source.open_small(items)
     both = zip(_described(source, destination, items), source.read_small(items), strict=True)

@@ -57,8 +57,8 @@ class VolumeStore:
         return _item(entry.path[len(self.root) :], entry)
 
     def checked_target(self, path: str) -> str:
-        """Returns a link's target. Raises PermissionDenied if, in a copy of this directory, the
-        link could lead to paths that its creator was not allowed to use."""
+        """Returns a symbolic link's target, for copying the link. Raises PermissionDenied if the
+        copied link could lead to paths that the link's creator was not allowed to use."""
         return self.volume.posix.stat(FileRef(self.root + path)).checked_target(self.root)
 
     def walk(self, on_error: OnError, is_excluded: IsExcluded) -> Iterator[Item]:
@@ -94,7 +94,7 @@ class VolumeStore:
         return [error or next(contents) for error in errors]
 
     def with_metadata(self, items: Sequence[Item]) -> list[Item | FileError]:
-        """Adds to each file what the S3 gateway would serve as its metadata and headers."""
+        """Returns the items with the metadata and headers that the S3 gateway would serve."""
         found = self.volume.objects.stat_many((self._origin(item), None) for item in items)
         return [
             info
@@ -170,7 +170,7 @@ class VolumeStore:
         self._guard.check(path)
         entry = self.volume.mkdir(path, exist_ok=True, **_kept(item))
         if (entry.mode, entry.mtime_ns) != (item.mode, item.mtime_ns):
-            with suppress(PermissionDenied):  # The key may create the directory, but not change it.
+            with suppress(PermissionDenied):  # A key can be allowed to create but not to change.
                 self.volume.set_attributes(path, **_kept(item))
 
     def remove(self, item: Item, *, recursive: bool = False) -> None:
@@ -190,7 +190,7 @@ class VolumeStore:
         return self.root + path
 
     def _path_error(self, path: str) -> InvalidArgument | None:
-        """Returns the error of an invalid path, which would otherwise fail its whole batch."""
+        """Returns the error if `path` is invalid. Sending such a path would fail a whole batch."""
         try:
             self._checked(path)
         except InvalidArgument as error:

@@ -175,4 +175,4 @@ _CHARTS: dict[str, tuple[Callable[[pb.Activity], float], Callable[[float], str]]
     "requests": (lambda it: it.rates.requests, lambda it: f"{it:,.0f}/s"),
     "read p99": (lambda it: it.read_p99_s, _latency),
 }
-"""The value that each chart shows, and its format."""
+"""For each chart, a function that extracts its value and one that formats it."""

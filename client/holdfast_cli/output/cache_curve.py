@@ -12,7 +12,7 @@ _BAR_CELLS = 30
 
 
 def curve_rows(report: pb.CacheReport, *, with_bars: bool) -> list[tuple[str, ...]]:
-    """Returns one row for each doubling of the size."""
+    """Returns a row for each cache size that is today's size times a power of two."""
     rows: list[tuple[str, ...]] = []
     for point in (it for it in report.curve if math.log2(it.scale).is_integer()):
         bar = "█" * round(_BAR_CELLS * point.hit_rate) if with_bars else ""

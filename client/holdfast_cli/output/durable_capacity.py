@@ -97,7 +97,8 @@ def _warnings(node: pb.NodeInfo, chunk_bytes: int) -> Iterator[CapacityWarning]:
             _ADD_CAPACITY,
             refuses_puts=False,
         )
-    # A node's limit can be too low if it joined or was reconfigured after the space was created.
+    # A node that joined or was reconfigured after a space was created can have a block size limit
+    # that is too low for the space.
     if 0 < load.durable_block_bytes_max < chunk_bytes:
         yield CapacityWarning(
             f"node {node.id} stores blocks of at most {load.durable_block_bytes_max} bytes, and a "

@@ -8,7 +8,7 @@ from holdfast_proto import meta_pb2 as pb
 
 
 def fault_tolerance_lines(found: pb.StatusReply) -> list[str]:
-    """Returns one line for each redundancy, from the placement and the nodes' states."""
+    """Returns a line for each redundancy scheme in use, saying how many failures it survives."""
     down = {
         (node.rack, node.host or node.id)
         for node in found.nodes

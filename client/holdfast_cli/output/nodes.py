@@ -107,7 +107,7 @@ def brief_node_table(found: pb.StatusReply) -> Table:
 
 
 def version_lines(found: pb.StatusReply) -> list[str]:
-    """Returns the nodes of each version, for a terminal that has no room for that column."""
+    """Returns lines that list the nodes by version, for a terminal too narrow for that column."""
     ids: dict[tuple[str, str], list[str]] = {}
     for member in found.members:
         ids.setdefault((member.version, "metadata"), []).append(str(member.id))

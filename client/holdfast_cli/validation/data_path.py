@@ -41,7 +41,7 @@ def exercise_blocks(cluster: Cluster, redundancy: str) -> str:
 
 
 def create_volume(cluster: Cluster, redundancy: str) -> Volume:
-    """Creates the volume of the checks. Every node that owns groups must have flash."""
+    """Creates the test volume. Call it only if every node that owns groups has flash."""
     return cluster.volume(VOLUME, create=True, redundancy=redundancy, force=redundancy == "single")
 
 

@@ -56,7 +56,7 @@ class NodeSamples:
 
 
 class NodeMeter:
-    """Measures the `nodes` in turns, so that a passing disturbance affects all of them alike.
+    """Measures the `nodes` in rotation, so that a temporary slowdown affects all of them equally.
 
     `cluster` is the scratch tenant's client. `durable` says whether all nodes have flash.
     """
@@ -67,7 +67,7 @@ class NodeMeter:
         self.samples = {node: NodeSamples() for node in nodes}
 
     def measure(self, seconds_per_node: float) -> None:
-        """Fills `samples`. A node that fails gets an error, and the others go on."""
+        """Fills `samples`. If a node fails, records its error and continues with the others."""
         with ExitStack() as stack:
             large = _Probe(self._cluster, stack, "large", _LARGE_BYTES, _BATCH)
             small = _Probe(self._cluster, stack, "small", _SMALL_BYTES, 1)
@@ -109,7 +109,7 @@ class NodeMeter:
 
 
 class _Probe:
-    """A test space without redundancy, with up to `count` keys that are placed on each node."""
+    """A test space without redundancy. For each node, it finds up to `count` keys stored there."""
 
     def __init__(
         self, cluster: Cluster, stack: ExitStack, name: str, block_bytes: int, count: int
@@ -148,7 +148,7 @@ class _Probe:
                 self._space.delete(stored)
             lacking = {node for node in nodes if len(self.keys[node]) < self._count}
             timeouts += result.count_of(Status.TIMED_OUT) + result.count_of(Status.UNKNOWN) > 0
-            # Stop once only failed nodes lack keys, as each further round could time out on them.
+            # Stop once only failed nodes lack keys, because more puts would only time out again.
             failed = set(self._cluster.node_errors()) if timeouts else set()
             if lacking <= failed or timeouts >= _SEARCH_ROUNDS:
                 break
@@ -198,7 +198,7 @@ def format_value(metric: str, value: float | None) -> str:
 def find_outliers(
     summaries: Mapping[int, Mapping[str, float | None]], factor: float
 ) -> dict[int, list[str]]:
-    """Returns, by node, the metrics that are `factor` times worse than the others' median."""
+    """Returns, by node, the metrics that are `factor` times worse than the other nodes' median."""
     outliers: dict[int, list[str]] = {}
     for metric, label in _COMPARED.items():
         values = {node: it for node, found in summaries.items() if (it := found[metric])}

@@ -31,7 +31,7 @@ class Source:
 
 @dataclass(frozen=True)
 class Assignment:
-    """A node's groups under one map. A node that is not in the map owns none and keeps all."""
+    """A node's groups under one map. A node not in the map owns no group, and drops no block."""
 
     epoch: int
     group_count: int
@@ -45,12 +45,13 @@ class Assignment:
     """The groups of `pending`, by the previous owner that may still hold their blocks."""
     peers: dict[int, Node] = field(default_factory=dict)
     entered: bytes = b""
-    """The bitmap of the groups in `pending` that this node did not own before."""
+    """The bitmap of the groups in `pending` that this node did not own before. After a restart, the
+    node drops their old blocks."""
     groups_first: int = 0
     """The number of groups of which this node is the first owner, as shown to operators."""
     space_last: int = 0
-    """The highest space number that `kept` applies to. A newer space may have more owners, and its
-    blocks may arrive before this node learns of it, so they must not be dropped."""
+    """The highest space number that `kept` applies to. Blocks of newer spaces must not be dropped:
+    such a space can have more owners, so this node can get its blocks in groups outside `kept`."""
 
 
 def assignment_of(
@@ -63,9 +64,9 @@ def assignment_of(
 ) -> Assignment:
     """Returns the assignment of the node `node_id` under `map_`.
 
-    `owners_max` is the most owners of any space. Owners beyond that index get no reads or deletes.
-    `cut_owners` has the stripe widths of the erasure-coded spaces. `owners_needed` is the most
-    owners of the spaces that exist now, if that is below `owners_max`.
+    `owners_max` is the largest number of owners that any space has had. Owners at higher replica
+    indices get no reads or deletes. `owners_needed`, if lower, is that number for the spaces that
+    exist now. `cut_owners` has the stripe widths of the erasure-coded spaces.
 
     A node that is out keeps its blocks, so that it need not fetch them again if it returns. A
     draining node keeps a group until it is no longer listed as the group's previous owner.
@@ -79,16 +80,16 @@ def assignment_of(
     was_mine = (map_.previous == slot).any(axis=1)
     kept = mine[:, :owners_max].any(axis=1) | was_mine
     if map_.durable:
-        # Keep groups that lack an owner: nobody took over, so our blocks may be the only ones.
+        # Also keep the groups with too few owners, as this node may have their only copies.
         kept |= (map_.owners[:, : owners_needed or owners_max] == HOLE).any(axis=1)
     is_out = map_.nodes[slot].state is NodeState.OUT
     moving_in = mine.any(axis=1) & (map_.previous != HOLE).any(axis=1)
     pending = np.flatnonzero(moving_in).tolist()
     entered = moving_in & ~was_mine
     if map_.durable:
-        # In a durable cluster, report no group as newly entered, so that a restart drops none. That
-        # would lose the durable writes since this node became an owner. Old blocks do no harm,
-        # because those that were deleted meanwhile have tombstones on other nodes.
+        # A restart drops the blocks of the groups in `entered`. With durable spaces, that would
+        # lose the writes since this node became an owner, so leave it empty. Keeping old blocks is
+        # safe, because any that were deleted meanwhile have tombstones on other nodes.
         entered[:] = False
     moves = _moves(map_, slot, pending, mine.argmax(axis=1), cut_owners)
     return Assignment(

@@ -13,7 +13,7 @@ from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_proto import cache_pb2 as pb
 
 UPDATE_BYTES_MAX = 16 << 10
-"""An update ends with the row that reaches this size. The remaining rows start the next update."""
+"""An update gets no more rows once it has this size. The remaining rows go into the next update."""
 _INTERVAL_S_MIN = 1.0
 _UPDATES_PER_S_MAX = 20
 """The limit for all nodes together, so that the leader's work does not grow with the cluster."""
@@ -21,7 +21,8 @@ _TRAFFIC = ("read_blocks", "stored_blocks", "served_bytes", "flash_bytes")
 
 
 class CacheUpdates:
-    """Sends each count once to each leader. A new leader gets the recent sums again."""
+    """Reports the increases of the cache counters to the leader, each once. When the leader
+    changes, the recent totals are sent again, because the new leader does not have them."""
 
     def __init__(self, now_s: float) -> None:
         self._started_s = self._measured_s = now_s
@@ -42,7 +43,7 @@ class CacheUpdates:
         return self._update
 
     def delivered(self, term: int, now_s: float) -> None:
-        """Records that a heartbeat was delivered. A leader of an earlier release sends term 0."""
+        """Records that the leader of `term` got a heartbeat. Earlier releases report term 0."""
         self._update = None
         if term != self._term:
             self._term, self._unsent = term, RecentCounts()
@@ -108,7 +109,8 @@ def _vector(owner: Owner, counters: Mapping[str, Any]) -> Counts:
 
 
 def _buckets(histogram: Mapping[int, float], bounds_log2: Counts) -> Counts:
-    """Returns a sparse histogram as a dense one. Its bounds were rounded to integers."""
+    """Converts {bucket bound: count} to an array with one count for each of `bounds_log2`. The keys
+    were rounded to integers, so each is assigned to the nearest bound."""
     found = np.log2(np.maximum(1.0, np.array(list(histogram), np.float64)))
     places = np.rint(np.interp(found, bounds_log2, np.arange(len(bounds_log2)))).astype(int)
     return np.bincount(places, list(histogram.values()), len(bounds_log2)).astype(np.float64)

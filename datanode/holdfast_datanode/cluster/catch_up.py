@@ -18,16 +18,16 @@ from holdfast_proto import meta_pb2
 
 _log = structlog.get_logger(__name__)
 _DEADLINE_S = 1.0
-"""The time for all peers together, per storage class. The node stays down during that time."""
+"""The time limit for asking all peers, per storage class. The node stays marked down meanwhile."""
 _PEER_DEADLINE_MS = 250
 
 
 class CatchUp:
-    """Asks the other owners of this node's groups for the deletes that it has missed.
+    """Asks the other owners of this node's groups for the deletes that this node has missed.
 
-    Deletes that miss the deadline are applied later by background repair. Until then, a deleted
-    cache block may still be read here. A deleted durable block cannot be, because readers compare
-    stamps.
+    Deletes that are not fetched in time are applied later by background repair. Until then, a
+    client can still read a deleted cache block here. It cannot read a deleted durable block,
+    because it compares the owners' stamps.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The metadata that a data node stores, to help a cluster that is restored or rolled back."""
+"""The cluster metadata that a data node saves, to report it after a restore or a rollback."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def store_knowledge(path: Path, known: NodeKnowledge | Witness) -> None:
 
 
 def load_knowledge(path: Path) -> NodeKnowledge:
-    """Returns the map from which a restored cluster learns the placement, or an empty record."""
+    """Returns the saved cluster map and counters, or an empty record if there are none."""
     return NodeKnowledge.FromString(_load(path))
 
 
@@ -39,7 +39,7 @@ def _load(path: Path) -> bytes:
 
 
 class WitnessFile:
-    """Stores the last log position that the leader sent, to detect a metadata rollback."""
+    """Saves the last Raft log position from the leader, so that a rollback can be detected."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -13,16 +13,17 @@ from holdfast_proto import meta_pb2
 SPACES_REPORTED_MAX = 1024
 """The most spaces whose usage a heartbeat carries. Tenants' totals still include all spaces."""
 USAGE_ROWS_PER_HEARTBEAT = 256
-"""The average usage rows per heartbeat. A node with more omits its usage from some heartbeats,
-because the leader would otherwise receive nodes x tenants rows twice a second."""
+"""The limit on the average number of usage rows (one per tenant or space) in a heartbeat. A node
+with more rows leaves them out of some heartbeats. Otherwise the leader would receive nodes x
+tenants rows twice a second."""
 
 
 def load_of(stats: Mapping[str, Any], *, durable_only: bool = False) -> dict[str, Any]:
     """Returns the native node's statistics, with memory and flash combined as one store.
 
-    Flash holds everything in memory and more, so the larger tier's figures are used. A read from
+    Blocks in memory are also on flash, so sizes are those of the larger tier, not sums. A read from
     flash counts as a hit of the node, although memory counted a miss. Flash that is `durable_only`
-    is reported as durable capacity alone.
+    is reported only as durable capacity.
     """
     load = dict(stats)
     if not durable_only:
@@ -63,7 +64,6 @@ def space_loads(stats: Mapping[str, Any]) -> list[meta_pb2.SpaceLoad]:
 
 
 def _durable_load(stats: Mapping[str, Any]) -> dict[str, int]:
-    """Returns durable usage and limits, or {} for a node without durable capacity."""
     capacity_bytes = stats.get("flash_durable_capacity_bytes", 0)
     if not capacity_bytes:
         return {}

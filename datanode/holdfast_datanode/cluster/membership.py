@@ -40,11 +40,11 @@ _log = structlog.get_logger(__name__)
 _WATCH_MS = 60_000
 """The watch stream is reopened after this time, in case it has died silently."""
 _PROMPT_NODES_MAX = 64
-"""Above this many nodes, a new map triggers no extra heartbeats, which would swamp the leader."""
+"""The most nodes for which a new map triggers extra heartbeats. More would overload the leader."""
 _BEHIND_S_MAX = 1.0
-"""How long the watch may lag behind the epoch in heartbeat replies before it is reopened."""
+"""The watch is reopened if its map stays older than the heartbeat replies' epoch for this long."""
 _SILENT_INTERVALS = 2
-"""After this many missed heartbeats, the cluster may have taken writes without this node."""
+"""After this many missed heartbeats, clients may have written data without this node."""
 _BACKOFF = Backoff(0.05, 1.0, jitter=0.5)
 _REPORT_AGAIN_S = 0.25
 _FATAL = (WrongCluster, NotFound)
@@ -99,8 +99,8 @@ class Membership:
     """Joins the cluster, and then runs the heartbeats and the map watch in two threads.
 
     `on_fatal` is called once with the reason if the cluster rejects this node. `on_flash` is the
-    identity in the node's flash store, which is used if the data directory has none. Raises
-    FailedPrecondition if the two differ.
+    identity stored on the node's flash, which is used if the data directory has none. Raises
+    FailedPrecondition if the flash and the directory have different identities.
     """
 
     def __init__(
@@ -247,9 +247,10 @@ class Membership:
     ) -> None:
         """Starts the heartbeats and the watch. The node must have joined.
 
-        `before_return` runs before a heartbeat that follows missed ones, and before the first one
-        if the node was `restored` with blocks of an earlier process. If it raises HoldfastError,
-        that heartbeat is skipped. `on_heard` is called for each accepted heartbeat.
+        `before_return` lets the node catch up before it is marked up again. It runs before the
+        first heartbeat after missed ones. It also runs before the very first one if `restored` is
+        set, which means that the node started with old blocks. If it raises HoldfastError, that
+        heartbeat is skipped. `on_heard` is called for each accepted heartbeat.
         """
         assert self._description is not None, "join first"
         self._on_heard = on_heard
@@ -271,7 +272,7 @@ class Membership:
             thread.join(timeout_s)
 
     def leave(self, deadline_ms: int) -> None:
-        """Tells the cluster that this node stops, so that nobody waits for it. Best effort."""
+        """Notifies the cluster that this node stops, so that nobody waits for it. Best effort."""
         if self.identity is None or self._description is None:
             return
         try:
@@ -294,7 +295,7 @@ class Membership:
         return {"id": self.identity.node, "incarnation": self._description.incarnation}
 
     def _guarded(self, body: Callable[[], None]) -> None:
-        """Runs a thread's body, and stops the node if it dies, so that it does not look alive."""
+        """Runs a thread's body. If it raises, stops the node, which would still look healthy."""
         try:
             body()
         except BaseException as error:  # A native panic is not an Exception.
@@ -334,8 +335,8 @@ class Membership:
                 due_s = self._monotonic_s()
 
     def _tell_epoch(self, view: View) -> None:
-        """Sends a heartbeat at once for a new epoch. A starting cluster waits until every node has
-        reported the epoch."""
+        """Triggers a heartbeat if the epoch has changed. That speeds up the start of a cluster,
+        which waits until every node has reported the newest epoch."""
         is_small = view.map is None or len(view.map.nodes) <= _PROMPT_NODES_MAX
         if view.epoch != self._epoch_told and is_small:
             self._beat.set()
@@ -426,7 +427,7 @@ class Membership:
             try:
                 with closing(self._watch(view)) as stream:
                     for news in stream:
-                        # If an update cannot be applied, the next watch asks for whole views.
+                        # If `apply` raises, this stays False, so the next watch gets no deltas.
                         self._accepts_deltas = False
                         view.apply(news)
                         self._accepts_deltas = True

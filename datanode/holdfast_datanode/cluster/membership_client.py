@@ -31,7 +31,7 @@ _SERVICE = "/holdfast.v1.Membership/"
 _ATTEMPT_S = 1.5
 _RECONNECT_S = 0.25
 _CORRECTIONS_MAX = 3
-"""The most times that one call is signed again with a metadata node's time."""
+"""How often a call is retried with a corrected clock after its signature's time was rejected."""
 
 
 class _Signer:
@@ -50,7 +50,7 @@ class _Signer:
         return (SIGNATURE_HEADER, signature), (CLOCK_HEADER, str(int(now_s * 1000)))
 
     def corrects_clock(self, error: HoldfastError) -> bool:
-        """Returns whether `error` rejects this node's clock, and if so adopts the cluster's."""
+        """Returns whether `error` rejects this node's clock. If so, corrects later signatures."""
         if (cluster_s := verifier_time_s(error)) is not None:
             self._correction_s = cluster_s - self._unix_s()
         return cluster_s is not None
@@ -125,7 +125,6 @@ class MembershipClient:
                 raise
 
     def close(self) -> None:
-        """Ends the calls in progress, and closes every connection."""
         self._client.close()
 
     def _call(

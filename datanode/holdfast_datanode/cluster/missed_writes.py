@@ -9,7 +9,7 @@ from holdfast_proto import meta_pb2
 
 
 class MissedWrites:
-    """Counts the durable writes that a live node has missed because the writer stopped at quorum.
+    """Tracks the durable writes that succeeded at quorum without reaching a node that was up.
 
     Args:
         take: Returns, by node, the missed writes that writers have reported since the last call.
@@ -28,6 +28,6 @@ class MissedWrites:
         return self._unsent
 
     def note_reply(self, reply: meta_pb2.HeartbeatReply) -> None:
-        """Records the reply to a heartbeat that carried `of_others()`."""
+        """Records a heartbeat's reply. The heartbeat has delivered the counts of `of_others()`."""
         self._unsent.clear()
         self.counted = reply.missed

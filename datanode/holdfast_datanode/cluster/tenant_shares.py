@@ -13,7 +13,7 @@ from holdfast_proto import meta_pb2 as pb
 
 _DEFAULTS = (WEIGHT_DEFAULT, 0, 0)
 _INTERVAL_S_MIN = 0.1
-"""The shortest interval for measuring demand. An extra heartbeat would measure mostly noise."""
+"""The shortest time over which demand is measured. A shorter sample would be mostly noise."""
 _NO_DEMAND = pb.TenantDemand()
 
 
@@ -56,7 +56,7 @@ class TenantShares:
             self._apply()
 
     def forget_deleted(self, known: Iterable[int]) -> None:
-        """Drops the state of the deleted tenants among those that the native node knows."""
+        """Drops the state of each tenant in `known`, the native node's list, that was deleted."""
         with self._lock:
             for number in self._deleted.intersection(known):
                 self._applied.pop(number, None)

@@ -1,4 +1,4 @@
-"""Decides how far clients and peers may rely on this node's records of durable spaces."""
+"""Tracks whether this node's durable records are up to date, so that others can rely on them."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ class Trust:
     """Derives the sync state from heartbeats and repair, for the native node. Thread-safe.
 
     Each answered heartbeat grants a node lease: a time in which the cluster cannot mark the node
-    down. If the lease ended while the cluster map changed, the node may have been down, and so may
-    have missed writes.
+    down. If the lease expires and the map changes before it is renewed, the node may have been
+    marked down and missed writes. Its state then falls to `BEHIND`.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Trust:
         """The node has caught up once every group is repaired under a map of at least this
         epoch."""
         if recovered_file and (is_old_image or (is_incomplete and not recovered_file.exists())):
-            write_durably(recovered_file, b"0\n")  # No flash store has this incarnation.
+            write_durably(recovered_file, b"0\n")  # 0 matches no flash, which forces a rebuild.
         if not is_new and self._has_new_flash():
             kind = "an old image" if is_old_image else "new"
             _log.warning(f"the flash is {kind}; rebuilding durable blocks from other nodes")
@@ -100,7 +100,7 @@ class Trust:
 
     @property
     def is_recovering(self) -> bool:
-        """Whether the flash still lacks records that an earlier one had."""
+        """Whether the flash was replaced, and its durable records are not all rebuilt yet."""
         return self._state is SyncState.RECOVERING
 
     def renew(self, sent_s: float, lease_s: float, epoch: int) -> None:

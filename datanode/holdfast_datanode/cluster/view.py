@@ -29,8 +29,8 @@ from holdfast_proto.recovery_pb2 import NodeKnowledge, ReportedPool
 
 _parse = lru_cache(maxsize=512)(Redundancy.parse)
 _WRAPS = 2
-"""The passes over the index for dropping groups. The first may start in the middle, because the
-release worker uses the same cursor."""
+"""The number of passes over the index to drop a group's blocks. The release worker shares the
+cursor, so the first pass can start in the middle. Only the second is sure to be complete."""
 _log = structlog.get_logger(__name__)
 _DROPPED_POOLS_MAX = 4096
 _NUMBERS_SKIPPED_MAX = 4_096
@@ -45,7 +45,7 @@ class Spaces:
     """
 
     redundancies: dict[int, str] = field(default_factory=dict)
-    """Every space's redundancy. The other mappings omit spaces whose scheme is unknown here."""
+    """Every space's redundancy. The mappings below omit schemes that this release cannot parse."""
     terms: dict[int, SpaceTerms] = field(default_factory=dict)
     cut: dict[int, int] = field(default_factory=dict)
     """The number of data shards of each erasure-coded space."""
@@ -74,7 +74,7 @@ class Spaces:
 
     @cached_property
     def places(self) -> tuple[int, frozenset[int]]:
-        """The most owners that a space has, and the owner counts of the erasure-coded ones."""
+        """The largest owner count of any space, and the stripe widths of erasure-coded spaces."""
         known = [_parse(text) for text in {self.redundancies[number] for number in self.terms}]
         has_unknown = len(self.terms) < len(self.redundancies)
         most = LIMITS.owners_max if has_unknown else max((it.owners for it in known), default=1)
@@ -82,7 +82,7 @@ class Spaces:
 
     @cached_property
     def pools(self) -> list[ReportedPool]:
-        """The storage pools, each found as consecutive spaces with ascending size classes."""
+        """The pools. A pool is recognized as consecutively numbered spaces, one per chunk size."""
         found = []
         for first in (it for it, size in self.pooled.items() if size == CHUNK_BYTES[0]):
             classes = 1
@@ -129,9 +129,9 @@ class Spaces:
 class LeftBehind:
     """Drops the stale blocks of a group before this node becomes responsible for it again.
 
-    A node gets no deletes for groups that it neither owns nor is handing over, but keeps their
-    blocks for a while for clients with older maps. If the group returned, those blocks would undo
-    deletes, or replace newer writes.
+    After a group has moved away, the node keeps its blocks for a while for clients with older maps,
+    but gets no more deletes for it. If the group moved back, those stale blocks would undo deletes,
+    or replace newer writes.
     """
 
     def __init__(self, serving: Serving, *, restored: bool) -> None:
@@ -144,7 +144,7 @@ class LeftBehind:
     def drop_returning(
         self, assignment: Assignment, space_known: int, *, is_recovering: bool = False
     ) -> None:
-        """Drops the stale blocks of groups that return. Call it before installing the route.
+        """Drops the stale blocks of groups that move back to this node. Call it before `set_route`.
 
         `space_known` is the highest space number known so far: blocks of newer spaces are never
         stale. With `is_recovering`, nothing is dropped.
@@ -157,7 +157,7 @@ class LeftBehind:
             self._left = ~kept if self._restored else np.zeros_like(kept)
             entered = _groups(assignment.entered, assignment.group_count)
             if self._restored and entered.any() and not is_recovering:
-                # Another node owned these groups while this one was away, and got the deletes.
+                # This node missed deletes while another node owned these groups.
                 self._drop(entered, assignment.space_last)
             return
         if len(self._kept) != len(kept):
@@ -209,12 +209,10 @@ class View:
         self.version = 0
         """The version of the newest applied view, or 0 before the first."""
         self.map: ClusterMap | None = None
-        """The newest cluster map; None before the first view."""
         self._map_bytes = b""
         self._owners_max = 0
         self._places: tuple[int, frozenset[int]] | None = None
         self.assignment: Assignment | None = None
-        """The groups that the map assigns to this node, or None before the first view."""
         self._spaces = Spaces()
         self._space_number_max = 0
         self._dropped_pools: deque[int] = deque(maxlen=_DROPPED_POOLS_MAX)
@@ -227,7 +225,7 @@ class View:
         self._accepts_tickets = True
 
     def withhold_ticket_keys(self) -> None:
-        """Keeps the node from serving anybody. It must be called before the first view."""
+        """Makes the node refuse all tickets until `accept_tickets`. Call it before any view."""
         self._accepts_tickets = False
 
     def accept_tickets(self) -> None:
@@ -260,7 +258,7 @@ class View:
 
     @property
     def durable_kv_spaces(self) -> Mapping[int, SpaceTerms]:
-        """The durable spaces whose keys are chosen by users, and so are unknown to the metadata."""
+        """The durable spaces that hold users' blocks, as opposed to chunks of files and topics."""
         spaces = self._spaces
         return {number: spaces.terms[number] for number in spaces.durable.keys() - spaces.pooled}
 
@@ -319,8 +317,8 @@ class View:
 
     def _next_assignment(self, view: meta_pb2.NodeView, spaces: Spaces) -> Assignment | None:
         owners, cut_owners = spaces.places
-        # Never lower this number. The space with the most owners may be created again, and its
-        # blocks may arrive before the view that announces it. They must not be dropped as stale.
+        # Never lower this number. After the space with the most owners is deleted, a similar one
+        # can be created. Its blocks can arrive before its view, and must not be dropped as stale.
         self._owners_max = max(self._owners_max, owners)
         if (view.map or view.map_delta) and view.epoch > self.epoch:
             data = view.map or patch_map(self._map_bytes, view.map_delta)
@@ -349,7 +347,8 @@ class View:
         known, last = spaces.redundancies, max(view.space_last, spaces.number_max)
         vanished = set() if spaces is self._spaces else self._spaces.redundancies.keys() - known
         if self.version and last > self._space_number_max:
-            # A space created and deleted between two views is in neither, but may have blocks here.
+            # Also drop spaces that were created and deleted between two views, so no view listed
+            # them.
             first = max(self._space_number_max + 1, last - _NUMBERS_SKIPPED_MAX)
             vanished |= {number for number in range(first, last + 1) if number not in known}
         if view.is_recovering:

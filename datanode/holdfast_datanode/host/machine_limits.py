@@ -25,7 +25,7 @@ from holdfast_native import rdma_ports
 _DESCRIPTORS_BESIDE = 256
 """Files, sockets and event descriptors of the daemon itself."""
 _DESCRIPTORS_SPARE = 4096
-"""The descriptors that the default limit reserves for handshakes and connections to other nodes."""
+"""Descriptors that the default `connections_max` leaves for handshakes and outgoing connections."""
 _REGION_DESCRIPTORS_MAX = 1024
 """The most descriptors for the shared-memory regions of all clients."""
 _CONNECTIONS_MIN, _CONNECTIONS_MAX = 1024, 65_536
@@ -90,9 +90,10 @@ def check_memory(
     groups: Path = CONTROL_GROUPS,
     own_groups: Path = OWN_CONTROL_GROUPS,
 ) -> None:
-    """Raises FailedPrecondition if the arena does not fit, as the kernel would kill the node.
+    """Raises FailedPrecondition if the arena exceeds free memory, to avoid an out-of-memory kill.
 
-    It is not ConfigInvalid, because right after a restart the memory may be free a moment later.
+    The error is not ConfigInvalid, because a retry can succeed: right after a restart, the memory
+    may become free a moment later.
     """
     free_bytes = meminfo(memory).get("MemAvailable")
     if free_bytes is None:

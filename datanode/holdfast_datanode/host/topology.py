@@ -37,7 +37,7 @@ class Topology:
         return _drives(self.sysfs / f"dev/block/{os.major(device)}:{os.minor(device)}")
 
     def numa_node(self, path: Path) -> int | None:
-        """Returns the NUMA node of the drives under `path`, if they have one and the same."""
+        """Returns the NUMA node of the drives under `path`, or None unless they all share one."""
         found = {_read(file) for drive in self.drives(path) for file in _numa_files(drive)}
         text = found.pop() if len(found) == 1 else ""
         return int(text) if text.isdigit() else None

@@ -17,7 +17,10 @@ class Scheduling(Protocol):
         """Sets a tenant's weight, and this node's share of its limits; 0 means no limit."""
 
     def take_demand(self, tenant: int) -> Sequence[tuple[int, int, bool]]:
-        """Returns (requested, debt, was throttled) since the last call: bytes, then operations."""
+        """Returns a tenant's demand since the last call, first for bytes, then for operations.
+
+        Each is (amount requested, deficit of the token bucket, whether the tenant was throttled).
+        """
 
     def forget_tenant(self, tenant: int) -> None:
         """Drops the settings and counters of a deleted tenant."""
@@ -42,8 +45,8 @@ class Serving(Scheduling, Protocol):
         """Limits the bytes that a tenant may store here. None removes the limit."""
 
     def retain_groups(self, group_count: int, keep: bytes, space_last: int) -> bool:
-        """Drops some blocks of groups outside `keep`, sparing spaces numbered above `space_last`.
-        Returns True when a pass over all blocks has ended."""
+        """Runs one step of a pass that drops the blocks of groups outside `keep`. Spaces numbered
+        above `space_last` are skipped. Returns True when the pass has ended."""
 
 
 class BlockMover(Protocol):

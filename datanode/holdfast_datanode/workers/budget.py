@@ -29,5 +29,4 @@ class Budget:
             self._spent_until_s = start_s + nbytes / self._bytes_per_s
 
     def rest_s(self) -> float:
-        """Returns the seconds to wait before the next transfer, which may be 0."""
         return max(0.0, self._spent_until_s - self._monotonic_s())

@@ -6,7 +6,8 @@ from holdfast_datanode.native.interface import BlockMover
 from holdfast_kvstore.runtime.jobs import Job
 
 _SWEEPS = 64
-"""The sweeps per step. Each checks a few thousand index slots, of possibly millions."""
+"""The calls of `sweep` per step. One call checks only a few thousand of the index's slots, of which
+there can be millions."""
 
 
 class ExpireWorker(Job):

@@ -1,4 +1,4 @@
-"""Raises the flash's mark, a counter by which the cluster recognizes an old image of the flash."""
+"""Lets the cluster detect flash that was rolled back, such as to an old disk snapshot."""
 
 from __future__ import annotations
 
@@ -14,7 +14,12 @@ _CHANGES = ("flash_durable_used_bytes", "flash_tombstones")
 
 
 class FlashMarkWorker(Job):
-    """Raises the mark after durable data has changed. A node without durable data never does."""
+    """Increments the mark, a counter that is stored on the flash and reported in heartbeats.
+
+    The cluster records the mark. If a node starts with a lower one, its flash is an old image: an
+    earlier copy that lacks later writes. The mark is incremented only after durable data has
+    changed, so it stays the same on a node without durable data.
+    """
 
     name = "mark"
 
@@ -25,22 +30,21 @@ class FlashMarkWorker(Job):
         super().__init__()
         self._node, self._accepts_old_image = node, accepts_old_image
         self.mark = known
-        """The mark that heartbeats report. It exceeds the mark on the flash only for an old
-        image."""
+        """The mark that heartbeats report. The mark on the flash is lower only in an old image."""
         self._marked: tuple[int, ...] = (0,) * len(_CHANGES)
         self._corruption_file = corruption_file
         self.had_corruption = corruption_file.exists()
         """Whether the node ever dropped a corrupt block. A file keeps this across restarts."""
 
     def note_corruption(self, dropped_blocks: int) -> None:
-        """Records corruption, given the corrupt blocks dropped since the node started."""
+        """Sets `had_corruption` if the node has dropped any corrupt block since it started."""
         if dropped_blocks and not self.had_corruption:
             self.had_corruption = True
             with suppress(OSError):
                 self._corruption_file.touch()
 
     def work(self) -> float:
-        """Raises the mark if the durable usage or the tombstones have changed."""
+        """Increments the mark if the durable usage or the number of tombstones has changed."""
         stats, own = self._node.stats(), self._node.flash_mark()
         state = tuple(stats.get(name, 0) for name in _CHANGES)
         if own is None or (own < self.mark and not self._accepts_old_image):

@@ -18,10 +18,11 @@ _ERRORS = ("flash_write_errors", "flash_sync_errors", "flash_read_errors")
 
 
 class FlashWatch(Job):
-    """Watches for flash failures. Deletes may not reach a failed flash, so after a restart it may
-    hold deleted blocks.
+    """Watches for flash failures. A failed flash can miss deletes, so after a restart it could
+    bring deleted blocks back.
 
-    The native node creates the file before it answers a delete. This job adds the error counts.
+    To prevent that, the native node creates `failed_file` before it acknowledges such a delete.
+    This job writes the error counts into the file.
     """
 
     name = "flash"
@@ -34,7 +35,6 @@ class FlashWatch(Job):
         self._silent = False
 
     def work(self) -> float:
-        """Checks the native node's statistics, and logs any change of the flash's state."""
         stats = self._stats()
         errors = {name: int(stats.get(name, 0)) for name in _ERRORS}
         if stats.get("flash_failed", 0) and not self._failed:

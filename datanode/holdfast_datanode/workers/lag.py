@@ -1,4 +1,4 @@
-"""Tells rolling upgrades whether this node has caught up, so that the next one may stop."""
+"""Signals whether this node has caught up, so that a rolling upgrade can stop the next node."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ class LagFile(Job):
             return "placement groups of the node are moving"
         if self._rebuild.passed_epoch < self._trust.needed_epoch:
             return "the node is rebuilding its cache blocks, for which its peers must be up"
-        # Lost redundancy does not make a ready node unready. Otherwise one failed node would block
-        # the rollout that is meant to fix it.
+        # Check the redundancy only until this node first becomes ready. If another node's failure
+        # made ready nodes unready, it would block the rollout that is meant to fix that failure.
         is_ready = not self._shown
         return "" if is_ready else self._missing_redundancy()
 

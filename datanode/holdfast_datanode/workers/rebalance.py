@@ -24,7 +24,8 @@ from holdfast_native import NativeError
 
 _log = structlog.get_logger(__name__)
 _REPORT_AGAIN_S = 3.0
-"""The interval for repeating a report, which may be lost or precede those of other owners."""
+"""How often to report a backfilled group again while the map still shows it as moving. A report can
+be lost, or arrive before the group's other owners have finished."""
 _NEWER_MAP_S = 0.2
 """The retry delay for a report that was refused because this node's map is outdated."""
 _DURABLE_LOOK_S = 0.2
@@ -41,7 +42,7 @@ class DurableProgress(Protocol):
 
     @property
     def complete(self) -> npt.NDArray[np.int64]:
-        """For each group, the epoch of the newest survey that left it complete."""
+        """For each group, the epoch of the last survey after which this node lacked no write."""
 
     def status(self) -> Mapping[str, int]:
         """Returns the progress counters, including `blocks_taken` and `bytes_taken`."""
@@ -105,7 +106,8 @@ class RebalanceWorker(Job):
         since."""
 
     def wake(self) -> None:
-        """Records which moves a new view has ended, because `work` may skip that view."""
+        """Wakes the worker for a new view. Records at once which moves the view has ended, because
+        another view can replace it before `work` runs."""
         assignment = self._view.assignment
         if assignment is not None:
             with self._lock:
@@ -158,8 +160,9 @@ class RebalanceWorker(Job):
     def _adopt(self, assignment: Assignment) -> None:
         """Starts passes for new moves, and removes the moves that have ended from running passes.
 
-        A group that left and came back starts over. Its earlier blocks have been dropped, and a
-        node that is no longer its previous owner may have missed deletes.
+        If a group moved away and back, its backfill starts over. The blocks copied so far have been
+        dropped, and the earlier source may have missed deletes since it stopped being a previous
+        owner.
         """
         if self._assignment is not None and self._assignment.group_count != assignment.group_count:
             # Groups were split, so the old group numbers no longer mean the same blocks.
@@ -257,7 +260,8 @@ class RebalanceWorker(Job):
         now_s = self._monotonic_s()
         if pass_.failed_in_a_row >= self._config.move_tries_max:
             self._give_up(assignment, pass_, f"{pass_.failed_in_a_row} steps in a row failed")
-        # A hanging source delays the others, so its pause grows with the time the step took.
+        # Steps run one at a time, so a source that hangs delays all other sources. The longer the
+        # failed step took, the longer this source therefore waits.
         rest_s = min(pass_.failed_in_a_row, _REST_SHARE_MAX) * (now_s - begun_s)
         again_s = now_s + max(rest_s, self._config.move_retry_ms / 1000)
         for each in self._passes.values():
@@ -282,9 +286,10 @@ class RebalanceWorker(Job):
         self._begin_passes(assignment)
 
     def _durable_epochs(self, assignment: Assignment) -> dict[int, int]:
-        """Maps each pending group whose durable blocks are complete to the epoch of that finding.
+        """Returns the pending groups whose durable blocks are all here, each with the epoch of the
+        survey that confirmed it.
 
-        A group is reported with that epoch, so the report does not count for a later move.
+        A group's report carries that epoch, so that the leader does not apply it to a later move.
         """
         if not self._view.durable:
             return dict.fromkeys(assignment.pending, assignment.epoch)

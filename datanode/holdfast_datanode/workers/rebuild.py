@@ -30,21 +30,21 @@ COUNTERS = (
 """The progress counters that this worker and the repair worker both keep."""
 _STEP_DEADLINE_MS = 5_000
 _SETTLE_S = 0.5
-"""The delay from a new map to its survey, because maps come in bursts."""
+"""How long a survey waits after a new map, so that a burst of maps causes only one survey."""
 _REST_SHARE = 9
 """The pause after a survey, as a multiple of its duration. Without it, surveys would run constantly
 while groups move, because each new map starts one."""
 _BURST_S = 0.02
-"""The burst of the rebuild budget. Clients would notice a longer one at full speed."""
+"""The longest burst that the rebuild budget allows. A longer one would slow clients noticeably."""
 _NEVER_MS = 1 << 62
 _AGAIN_S_MIN = 2.0
 """The first retry delay after a rebuild failed or an owner did not respond. It then doubles."""
 _TICK_S = 0.25
 """The longest wait between steps, so that a late step reveals a stall of the process."""
 _STANDSTILL_S = 0.2
-"""A stall of this length may make clients write without this node."""
+"""If this process stalls for this long, clients may write blocks without this node."""
 _RETURN_S = 5.0
-"""The delay from a stall to its survey. By then, clients use this node again."""
+"""How long a survey waits after a stall, so that clients have resumed writing to this node."""
 _EARLY_SHARE = 10
 """Stalls trigger at most this many surveys per `rebuild_interval_s`. A busy host stalls often."""
 
@@ -63,7 +63,7 @@ class _Survey:
     map: ClusterMap
     groups: bytes
     away: int
-    """The largest number of previous owners that are not serving, over all groups."""
+    """The most previous owners that any one of this node's groups has that are not serving."""
     next_group: int = 0
     unheard: int = 0
 
@@ -113,7 +113,7 @@ class RebuildWorker(Job):
         durable_status: Callable[[], Mapping[str, int]] = dict,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`durable_status` returns the repair worker's counters, which `status` adds in."""
+        """`durable_status` returns the repair worker's counters, which `status` adds to its own."""
         super().__init__()
         self._node = node
         self._view = view

@@ -20,8 +20,9 @@ _REST_S = 0.001
 class ReleaseWorker(Job):
     """Drops the blocks of all groups except those that this node owns or is handing over.
 
-    They stay for `delay_ms`, because clients that have not seen the newest map still read them.
-    Each map is passed to `store` first, so that a restored cluster can learn where the blocks went.
+    The blocks stay for `delay_ms`, because clients with an older map still read them here. Before
+    any are dropped, `store` saves the map, from which a restored cluster can learn their new
+    owners.
     """
 
     name = "release"
@@ -66,7 +67,7 @@ class ReleaseWorker(Job):
         if rest_s > 0:
             return rest_s
         with self._view.held() as present:
-            # Never sweep with an outdated assignment, which would drop newly written blocks.
+            # If the assignment has changed, a sweep could drop blocks of newly owned groups.
             done = present is assignment and self._blocks.retain_groups(*wanted)
         if not done:
             return _REST_S

@@ -31,15 +31,16 @@ from holdfast_native import DurableSurvey, Node
 _log = structlog.get_logger(__name__)
 _STEP_DEADLINE_MS = 5_000
 _TICK_S = 0.25
-"""The longest wait between two polls of the repair needs that the native node has detected."""
+"""The longest time between two checks of whether the native node has found groups to repair."""
 _SETTLE_S = 0.2
-"""The delay from a new map to its survey, because maps come in bursts."""
+"""How long a survey waits after a new map, so that a burst of maps causes only one survey."""
 _SUSPECT_S = 1.0
-"""The delay from a sign of a missed write to its survey. Most such writes are merely in flight."""
+"""How long a survey waits after a write seems to be missing, as it may still be in flight."""
 _RETURN_S = 3.0
-"""The delay from a lapse of the node lease to its survey. By then, clients use this node again."""
+"""How long a survey waits after the node lease has expired and been renewed, so that clients have
+resumed writing to this node."""
 _TOMBSTONES_S = 10.0
-"""The interval of surveys while tombstones fill more than half of their space."""
+"""The interval of surveys while tombstones fill more than half of the room reserved for them."""
 _BACKOFF = Backoff(1.0, 30.0)
 """The growing pause after a survey that left groups incomplete."""
 _REST_SHARE = 9
@@ -74,8 +75,8 @@ class _Round:
 class RepairWorker(Job):
     """Rebuilds lost durable blocks, applies missed writes and backfills groups, all by surveys.
 
-    A survey compares records with the other nodes and plans what to fetch. It covers all groups
-    when the map has changed, after missed writes and at an interval, and single groups when they
+    A survey compares records with the other nodes and plans what to fetch. All groups are surveyed
+    after a map change, after missed writes, and periodically. A single group is surveyed when it
     may be out of date. A group is *complete* when this node has every write that was acknowledged
     before the survey.
     """
@@ -123,7 +124,6 @@ class RepairWorker(Job):
         return self._progress | {"groups_incomplete": int(self._incomplete.sum())}
 
     def work(self) -> float | None:
-        """Runs one step of a survey, or of fetching what the survey found missing."""
         round_ = self._round
         if round_ is not None and round_.survey is not None:
             self._survey(round_, round_.survey)
@@ -142,7 +142,7 @@ class RepairWorker(Job):
         return min(due_s - now_s, _TICK_S)
 
     def _note_news(self, map_: ClusterMap, now_s: float) -> None:
-        """Schedules an earlier survey for new maps, lapses, missed writes and damaged blocks."""
+        """Moves the next survey up after a new map, an expired lease, a missed write or damage."""
         if map_ is not self._map:
             self._map, self._owned = map_, owned_groups(map_, self._view.node)
             if map_.group_count != len(self.complete):
@@ -192,7 +192,7 @@ class RepairWorker(Job):
         if not has_ended:
             return
         now_s = self._monotonic_s()
-        # Skip the pause if a node did not respond, as waiting for it caused no load.
+        # Do not pause after a survey that waited for an unresponsive node: waiting is no load.
         self._rested_s = now_s + (0 if unheard else _REST_SHARE * (now_s - round_.since_s))
         round_.survey, round_.since_s = None, now_s
         self._progress["surveys"] += 1

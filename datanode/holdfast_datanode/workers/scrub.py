@@ -12,7 +12,8 @@ from holdfast_kvstore.runtime.jobs import Job
 
 _STEP_BYTES = 4 << 20
 _REST_S_MAX = 60.0
-"""The longest pause between two steps, because the amount of data may grow meanwhile."""
+"""The longest pause between two steps. Pauses are computed from the amount of data, which can grow
+during a long one."""
 _OVERDUE_PASS_S = 0.001
 _PASSES_WITHIN = 2
 """The passes within `within_s`. Two are needed to verify every block in that time, because a block
@@ -43,8 +44,8 @@ class ScrubWorker(Job):
         *,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """The modification time of `stamp` is that of the last complete pass. After a restart, the
-        pass starts over, but gets only the rest of its time."""
+        """The mtime of the file `stamp` is when the last pass ended. After a restart, the current
+        pass starts over, but runs faster so that it still ends on schedule."""
         super().__init__()
         self._node = node
         self._pass_s = within_s / _PASSES_WITHIN
@@ -60,8 +61,9 @@ class ScrubWorker(Job):
         self._is_damage_reported = self._is_urgent = False
 
     def hurry(self) -> None:
-        """Starts a pass at full speed, unless one is running. Damage tends to affect many blocks,
-        and unread corrupt chunks would otherwise count as redundancy for days."""
+        """Starts a full-speed pass after damage was found, unless such a pass is running. Damage
+        tends to affect many blocks, and a corrupt chunk counts as redundancy until it is read,
+        which could otherwise take days."""
         self._is_damage_reported = not self._is_urgent
         self.wake()
 

@@ -122,7 +122,6 @@ def unpack_map(data: bytes) -> tuple[dict[str, Any], Int32Array, Int32Array]:
 
 
 def _read_durable(header: dict[str, Any]) -> tuple[bool, frozenset[int]]:
-    """Returns whether durable spaces exist, and the ids of the nodes that accept their blocks."""
     match header.get("durable", [False, []]):
         case [bool(exist), [*ids]] if all(type(each) is int for each in ids):
             return exist, frozenset(ids)

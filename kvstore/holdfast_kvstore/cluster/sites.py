@@ -18,8 +18,8 @@ READ_LEASE_MS = 4_000
 """How long a read lease lasts without a renewal. All sites use the same value."""
 FENCE_MS_MIN, FENCE_MS_MAX = 5_000, 86_400_000
 ABSENCE_MS = 10_000
-"""A home that was down for longer than this must hear from its replicas before it serves again, as
-one may have been promoted. A promoted replica waits longer than this before it serves."""
+"""A home that was down for longer than this must contact its replicas before it serves again,
+because one may have been promoted. A promoted replica waits longer than this before it serves."""
 TWO_HOMES = "it was restored from a backup, and serves an old state of the volume as its own"
 REPLICA_DAMAGED = "the replica has lost chunks, which it fetches from the home again"
 IMPORT_GRACE_MS = 600_000
@@ -28,7 +28,7 @@ SHARED_MAX = 1024
 """The maximum number of shared volumes of one site."""
 MESSAGE_BYTES_MAX = 16 << 20
 PAGE_BYTES_MAX = 512 << 10
-"""The size of a page of rows for a replica. The page's last row may go beyond it."""
+"""The size limit of one batch of metadata rows for a replica. The last row can exceed it."""
 LINK_TOKEN = TokenKind("site", "a site gateway's token", "holdfast gateway site", 3650)
 """The site gateway's token, derived from the cluster secret. It grants access to all chunks."""
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
@@ -46,13 +46,14 @@ def moved(name: str, volume_id: int, home: str) -> HoldfastError:
 
 
 def not_now(message: str, **details: str) -> HoldfastError:
-    """Returns the error for a call that may succeed in a moment. It is not `retryable`: an
-    automatic retry reuses the sequence number, so it would get the same cached error."""
+    """Returns the error for a call that may succeed in a moment. The error is not `retryable`,
+    because an automatic retry has the same sequence number, and would get the cached error
+    again."""
     return FailedPrecondition(message, reason=Reason.WAIT, **details)
 
 
 def is_deleted(snapshot: ns.VolumeRecord, existing: pb.SnapshotIds) -> bool:
-    """Returns whether a snapshot was deleted: `existing` is at least as new, but lacks it."""
+    """Returns whether a snapshot was deleted: the list `existing` lacks it, and is not older."""
     return snapshot.revision <= existing.revision and snapshot.id not in existing.ids
 
 

@@ -49,7 +49,7 @@ def survival_of(
     up = np.where(is_up[owners], owners, HOLE).astype(np.int32)
     lacks = np.array([node.id in lacking for node in map_.nodes] + [False])
     whole = np.where(lacks[owners], HOLE, up).astype(np.int32)
-    # Skip a new owner that replaces an unreachable node: it has no data until its move ends.
+    # Do not count an owner that replaces an unreachable node: it has no data until the move ends.
     replaced = map_.previous[:, : redundancy.owners]
     is_replacing = (replaced != HOLE) & ~is_up[replaced]
     whole[is_replacing & absent(owners, replaced)] = HOLE
@@ -74,7 +74,7 @@ def _numbered(labels: list[object]) -> _Int64Array:
 
 
 def _tolerated(domain: _Int64Array, owners: Int32Array, data: int) -> int:
-    """Returns how many arbitrary hosts or racks can fail with `data` owners left in each row."""
+    """Returns how many hosts or racks can fail, at worst, and leave every group `data` owners."""
     at_once = max(1, _CELLS_AT_ONCE // owners.shape[1] ** 2)
     pieces = range(0, len(owners), at_once)
     return min(_least(domain[owners[start : start + at_once]], data) for start in pieces)
@@ -83,7 +83,7 @@ def _tolerated(domain: _Int64Array, owners: Int32Array, data: int) -> int:
 def _least(domains: _Int64Array, data: int) -> int:
     present = domains >= 0
     same = (domains[:, :, None] == domains[:, None, :]) & present[:, None, :]
-    # Count each domain once per row. In the worst case, those with the most owners fail first.
+    # Count each host or rack once per group, and assume that those with the most owners fail first.
     first = present & ~np.tril(same, -1).any(axis=2)
     losses = -np.sort(-np.where(first, same.sum(axis=2), 0), axis=1)
     spare = present.sum(axis=1) - data
@@ -92,8 +92,8 @@ def _least(domains: _Int64Array, data: int) -> int:
 
 
 def data_health(survivals: Iterable[meta_pb2.Survival], scan: ScanSummary) -> Health:
-    """Returns the data's health. It uses both the last scan and the current fault tolerance,
-    because only the latter shows a node's failure at once."""
+    """Returns the data's health, from the last scan and the current fault tolerance. The scan alone
+    would not show a node that has failed since."""
     if scan.lost_files:
         return "lost"
     is_short = any(

@@ -17,7 +17,7 @@ Reply = TypeVar("Reply", bound=Message)
 Reply_co = TypeVar("Reply_co", bound=Message, covariant=True)
 Headers = tuple[tuple[str, str], ...]
 _ONLY_SSL_REFUSES = (64, 66, 67, 68)
-"""OpenSSL's codes for an IP address that does not match, and for weak keys and digests."""
+"""OpenSSL's codes for faults that gRPC may accept: a wrong IP address, weak keys and digests."""
 CLOSED_MEANWHILE = "the cluster object was closed during this call"
 
 
@@ -29,7 +29,7 @@ class Method(Generic[Reply]):
     """The method's full gRPC name."""
     reply: type[Reply]
     is_read: bool = False
-    """Whether a follower can serve it when the leader is busy. Such a request has `wait_ms`."""
+    """Whether this is a read, which a follower can serve. Its request has a field `wait_ms`."""
 
 
 class Credential(Protocol):

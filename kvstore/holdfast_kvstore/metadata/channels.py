@@ -67,9 +67,9 @@ GATE.register()
 def drive_reconnect(channel: grpc.Channel, timeout_s: float) -> None:
     """Returns when `channel` is connected or closed, or after `timeout_s`.
 
-    In grpcio 1.78 a blocking channel makes progress only while a call waits on it, and calls on a
-    disconnected channel fail without waiting. Retrying alone therefore takes seconds to reconnect,
-    and never completes a TLS handshake. This makes a call that waits; its result is ignored.
+    In grpcio 1.78, a blocking channel works on connecting only while a call waits on it. But
+    ordinary calls on a disconnected channel fail at once. Mere retries therefore take seconds to
+    reconnect, and never complete a TLS handshake. So this function makes a dummy call that waits.
     """
     with contextlib.suppress(grpc.RpcError, ValueError):  # ValueError: the channel is closed
         probe: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_PROBE)
@@ -120,7 +120,6 @@ class Channels:
         return GrpcWatch(address, call)
 
     def reconnect(self, address: str, timeout_s: float) -> None:
-        """Spends up to `timeout_s` on connecting a channel again."""
         channel = self._channel(address)
         with GATE.inside():
             drive_reconnect(channel, timeout_s)

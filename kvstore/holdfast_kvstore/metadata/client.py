@@ -40,7 +40,7 @@ from holdfast_kvstore.runtime.waiting import Signal, monotonic, off_loop
 from holdfast_kvstore.security.tls_files import is_unknown_issuer
 
 ATTEMPT_S = 2.0
-"""The time limit of a call's first attempts at a member."""
+"""The time limit of one attempt at a member. It doubles after repeated timeouts."""
 RETRIED = (Unavailable, DeadlineExceeded, OutcomeUnknown)
 """The errors after which a call is sent again."""
 _BACKOFF = Backoff(0.02, 0.5, jitter=0.5)
@@ -50,7 +50,7 @@ _GRPC_S = 30.0
 _GRPC_WAIT_MS_MAX = 1_000
 """The limit on a read's `wait_ms` over gRPC, because a fork waits for every gRPC call to end."""
 _SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
-"""Error texts that suggest that the server needs TLS. gRPC uses the second for other faults too."""
+"""Error texts that suggest that the server needs TLS. "Socket closed" has other causes too."""
 _clients: weakref.WeakSet[MetadataClient] = weakref.WeakSet()
 
 
@@ -115,8 +115,8 @@ class MetadataClient:
     def numbered(self, request: Any) -> AbstractContextManager[None]:
         """Sets `client_id` and `sequence`, so that a command applies once however often it is sent.
 
-        Members keep only the last few results of a client id, so no other command uses the id
-        during the block. The caller may increase `sequence` to send a new command.
+        The `with` block has the client id to itself, because members remember only the last few
+        results for each id. The caller can increase `sequence` to send a new command.
         """
         return _Numbered(self._numberings, request)
 
@@ -170,7 +170,7 @@ class MetadataClient:
                 raise Closed(CLOSED_MEANWHILE)
             is_timeout = isinstance(failure, DeadlineExceeded)
             timeouts[address] = timeouts.get(address, 0) + is_timeout
-            # Keep an earlier error: it says more than a timeout.
+            # Do not let a timeout replace an earlier, more informative error.
             if last is None or not is_timeout:
                 last = failure
             if is_unknown_issuer(failure.message):

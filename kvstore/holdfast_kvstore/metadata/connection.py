@@ -30,9 +30,10 @@ NEEDS_TLS = "it accepts only TLS"
 _MAY_END_CONNECTION = {
     it.code for it in (Unauthenticated, InvalidArgument, Unsupported, Unavailable)
 }
-"""The errors after which the member might close the connection, so it is not reused."""
+"""The errors after which a connection is not reused, because the member might close it."""
 _RECEIVE_BYTES = 64 << 10
-"""More than a TLS record, so that no data stays in the TLS buffer, where `poll` cannot see it."""
+"""The size of one read. It exceeds a TLS record, so that no data stays behind in the TLS buffer,
+where `poll` cannot see it."""
 
 
 class OnlyGrpcError(Exception):
@@ -76,7 +77,7 @@ class Connection:
         data = frames.call_frame(method, request, end_s - monotonic())
         if (headers := credential.headers(frames.SIGNED_NAME, b"")) != self._headers:
             self._headers, named = headers, dict(headers)
-            # Resend the connection's first signature, as the member verifies no later one.
+            # A member verifies only a connection's first signature, so keep sending that one.
             if SIGNATURE_HEADER in named:
                 named[SIGNATURE_HEADER] = self._signature = (
                     self._signature or named[SIGNATURE_HEADER]
@@ -146,7 +147,7 @@ class Connection:
                 self.drop()
                 self._socket, self._is_open = socket.socket(family), True
             self._socket.setblocking(False)
-            # A call that waits notices within 8 s that its member's host is gone.
+            # With these settings, a waiting call fails within 8 s if the member's host is gone.
             keep_alive(self._socket, idle_s=5, probe_s=1, probes=3)
             self._socket.connect_ex(target)
             left = len(targets) - index
@@ -234,7 +235,7 @@ class Connection:
 
 
 def keep_alive(connection: socket.socket, *, idle_s: int, probe_s: int, probes: int) -> None:
-    """Sends small writes at once, and has the kernel end an idle connection whose peer is gone."""
+    """Turns off Nagle's algorithm, and turns on TCP keepalive to detect a dead peer."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)

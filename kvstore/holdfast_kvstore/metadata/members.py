@@ -44,7 +44,8 @@ class Members:
         return reader if reader and now_s - self._busy_at_s < QUIET_S else self.current()
 
     def spread_reads(self, now_s: float) -> None:
-        """Records that the member serving reads is busy, and may choose another at random."""
+        """Records that the member serving reads is busy. At most once per `REDRAW_S`, picks a
+        random member to serve them."""
         with self._lock:
             self._busy_at_s = now_s
             if now_s - self._drawn_at_s >= REDRAW_S:
@@ -62,18 +63,17 @@ class Members:
             return was_reader
 
     def all(self) -> tuple[str, ...]:
-        """Returns every address, in the order in which they were learned."""
         with self._lock:
             return tuple(self._addresses)
 
     def failed(self, address: str) -> None:
-        """Goes on to the next member, unless another caller did so already."""
+        """Selects the next member after `address` has failed, unless that was done already."""
         with self._lock:
             if self._addresses[self._next] == address:
                 self._next = (self._next + 1) % len(self._addresses)
 
     def prefer(self, address: str) -> None:
-        """Makes `address` current. If it is invalid or the list is full, tries the next member."""
+        """Selects `address`. If it is invalid or does not fit the list, selects the next member."""
         self.learn([address])
         with self._lock:
             if address in self._addresses:

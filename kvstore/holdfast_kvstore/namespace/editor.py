@@ -60,7 +60,8 @@ class Editor:
         self.changed_at_ns = 0
         """During a change that a mount deferred: the time at which the mount made it."""
         self.named_at_ns = 0
-        """During a deferred change: the parent directory's new mtime, if before `changed_at_ns`."""
+        """During a deferred change: when the mount created the name, if it has merged later changes
+        into this one. This time becomes the parent directory's mtime."""
         self.granted_inode = 0
         """During a deferred change: the number that its mount gave the new inode."""
         self.chosen_etag = ""
@@ -72,7 +73,7 @@ class Editor:
         return bool(self.volume.versioning) and self.level >= MOVES_LEVEL
 
     def next_number(self) -> int:
-        """Returns a new number for an inode or a version. Clones continue the sequence."""
+        """Returns a new number for an inode or a version. A clone counts on from its origin's."""
         number = self.volume.inode_last = self.volume.inode_last + 1
         return number
 
@@ -91,7 +92,7 @@ class Editor:
         """Raises QuotaExceeded unless the volume and its tenant have room for this much more."""
 
     def count(self, nbytes: int, files: int) -> None:
-        """Adds to the usage of the volume and its tenant, whatever their quotas."""
+        """Adds to the usage of the volume and its tenant, without checking their quotas."""
 
     def record(self, kind: str, node: Node, source: str = "") -> None:
         """Appends to the change log. `node` is the state after the change, or before a delete."""
@@ -216,7 +217,8 @@ class Editor:
         self.note_location(node)
 
     def note_departure(self, path: bytes) -> tuple[int, bytes]:
-        """Records the location of each directory above `path`. Returns its (parent, name)."""
+        """Records the location of each directory above `path`, and returns the (parent, name) of
+        `path` itself."""
         self.note_location(Node(path, 0, inode := ns.Inode()))
         return inode.location.parent, inode.location.name
 

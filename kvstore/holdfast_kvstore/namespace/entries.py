@@ -2,7 +2,7 @@
 
 The name of a subdirectory ends with "/", so a depth-first walk yields paths in S3's order. A name
 that is too long for a key of the store is cut into parts. Each part but the last has a marker row,
-which counts the names that continue behind it.
+which counts the names that start with the parts up to that one.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ class Content(Protocol):
         """Makes a range a hole."""
 
     def finish(self, size: int) -> int:
-        """Puts the layout into the inode, and returns how many of the file's bytes are stored."""
+        """Stores the layout in the inode, and returns the file's size without its holes."""
 
 
 def set_attributes(editor: Editor, operation: ops.SetAttributes, node: Node) -> None:
@@ -125,7 +125,7 @@ def store_content(
 
 
 def _ctime_ns(editor: Editor, given_ns: int) -> int:
-    """Returns a change's ctime. A mount's `given_ns` is preferred: a program may have seen it."""
+    """Returns a change's ctime. Prefers the mount's `given_ns`, which programs may have seen."""
     return given_ns if given_ns and editor.level >= INODES_LEVEL else editor.now_ms * 1_000_000
 
 

@@ -92,7 +92,6 @@ def _renamed(limit: ns.LinkLimit, path: str | None) -> ns.LinkLimit:
 
 
 def _directories(tree: Tree, path: bytes) -> Iterator[tuple[int, str]]:
-    """Yields the number and path of each directory that `path` leads through, from the top."""
     number, start = ROOT, 0
     while end := path.find(b"/", start) + 1:
         tree.lookups += 1

@@ -1,7 +1,8 @@
 """The handlers that add, move and remove names. Each raises before it changes anything.
 
-`creator` identifies an access key that may write only the files that it has created. `reach` holds
-the prefixes of the caller's key, which limit the symbolic links that it moves.
+`creator` identifies an access key that is only allowed to write files that it has created. `reach`
+is the path prefixes that the caller's key can access. A symbolic link that the caller moves can
+afterwards lead only to those prefixes.
 """
 
 from __future__ import annotations
@@ -201,7 +202,7 @@ def find_deleted(editor: Editor, operation: ops.Delete) -> Node:
 
 
 def delete(editor: Editor, operation: ops.Delete, node: Node, entry: ns.NamedInode) -> None:
-    """Removes the node that `find_deleted` returned. `entry` gets it, with its new link count."""
+    """Removes the node from `find_deleted`, and describes it in `entry` with its new link count."""
     inode, is_posix = node.inode, operation.target.parent != 0
     editor.count(-bytes_freed(inode), -(not inode.implicit))
     editor.detach(node.path, keep_parent=is_posix)

@@ -42,7 +42,8 @@ def as_file(inode: ns.Inode) -> ns.Inode:
 class ObjectTimes:
     """Computes S3's Last-Modified time of keys. The tree must not change while this is in use.
 
-    It is the time at which a key got its content. No caller can set it, so it never goes back.
+    Last-Modified is when a key got its content. Unlike the mtime, it cannot be set by a caller, so
+    it never decreases.
     """
 
     def __init__(self, tree: Tree) -> None:

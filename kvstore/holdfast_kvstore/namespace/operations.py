@@ -14,7 +14,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 @dataclass(slots=True)
 class Target:
-    """The path of an operation, and its preconditions. A guard (expected inode) of 0 is ignored."""
+    """An operation's path and preconditions. `inode` and `parent` are not checked if 0."""
 
     volume: int
     path: str
@@ -56,7 +56,8 @@ class Context:
     hops: int
     """The number of function calls that led to this change. It is copied into the change log."""
     other_volume: int
-    """The id of a second volume that this site must serve, such as a copy's source, or 0."""
+    """The id of a second volume that is involved, such as a copy's source, or 0. The operation
+    fails unless this site is its home."""
     lease: int
     """The id of the caller's lease on a subtree, or 0."""
 
@@ -367,8 +368,8 @@ class AppendRecords(OnTopic):
     contents: bytes
     """A packed `CONTENTS` for each batch. A client of an earlier release sends none."""
     pipelined: Sequence[int]
-    """The indexes of the batches whose predecessor from the same producer might have failed. Such a
-    batch is refused if the cluster no longer has that producer's state."""
+    """The indexes of the batches that were sent before the producer's previous batch was known to
+    have succeeded. Such a batch is refused if the cluster no longer has that producer's state."""
 
 
 @dataclass(slots=True)

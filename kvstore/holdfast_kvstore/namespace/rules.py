@@ -70,7 +70,8 @@ def find_replaced(editor: Editor, target: Target) -> tuple[bytes, Node | None]:
 
 
 def _check_not_below_link(editor: Editor, key: bytes) -> None:
-    """Refuses a key below a symbolic link, as its new directory would hide the link's target."""
+    """Refuses a key below a symbolic link. It would create a directory with the link's name, which
+    would hide the link's target."""
     found, _ = editor.tree.deepest_directory(key[: key.rfind(b"/") + 1])
     name, slash, _ = key[len(found) :].partition(b"/")
     link = editor.tree.exact(found + name) if name and slash else None

@@ -64,7 +64,8 @@ def is_directory_path(path: bytes) -> bool:
 class Tree:
     """Looks up paths within one transaction.
 
-    `top` is the path and inode number of the directory where lookups start. It contains all paths.
+    `top` is the path and inode number of the directory where lookups start. Every path that is
+    looked up must be inside it.
     """
 
     def __init__(
@@ -96,7 +97,7 @@ class Tree:
         return inode
 
     def deepest_directory(self, path: bytes) -> tuple[bytes, int]:
-        """Returns the longest leading part of a directory's path that exists, and its number."""
+        """Returns the path and inode number of the deepest existing directory along `path`."""
         if (number := self.known_directories.get(path)) is not None:
             return path, number
         done, number = len(self._top_path), self._top

@@ -12,7 +12,7 @@ KEY_ID_CHARACTERS = 20
 KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 KEY_IDS_PER_CALL_MAX = 256
 NO_SESSION_TOKEN = "holdfast"
-"""A constant S3 session token for derived keys. Some clients renew only keys with a token."""
+"""A dummy S3 session token for derived keys. Some clients do not renew a key without a token."""
 ANY_TENANT = "*"
 """In place of a tenant's name: the tenant that the key belongs to."""
 
@@ -42,8 +42,8 @@ DEFAULT_ACTIONS = (Action.READ, Action.LIST, Action.WRITE, Action.DELETE)
 PART_OF = {Action.CREATE: Action.WRITE, Action.DELETE_CURRENT: Action.DELETE}
 """Maps each narrow action to the wider action that includes it."""
 RULES_MARKER = "rules"
-"""A marker that is sent as the only action of a key that has rules. An earlier release would
-ignore the rules and permit everything, so this unknown action makes it refuse the key."""
+"""The only action that is listed for a key that has rules. An earlier release would ignore the
+rules and permit everything. It does not know this action, and so refuses the key instead."""
 
 
 def matches(name: str, patterns: Iterable[str]) -> bool:

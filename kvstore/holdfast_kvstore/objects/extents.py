@@ -61,7 +61,7 @@ def has_fitted(data: bytes) -> bool:
 
 
 def refuse_fitted(data: bytes) -> None:
-    """Raises FailedPrecondition if a client of 0.2.0 could not read these packed file extents."""
+    """Raises FailedPrecondition if the extents use chunk sizes that a 0.2.0 client cannot read."""
     if has_fitted(data):
         raise FailedPrecondition(
             "a newer client has written this data in chunks that this one cannot read: upgrade it"

@@ -23,7 +23,7 @@ LIFECYCLE_RULES_MAX = 1000
 EXTENTS_MAX = 32_768
 """The extent limit of a file that is written as a whole, and of any file below feature level 9."""
 PAGED_EXTENTS_MAX = 300_000
-"""The extent limit of a file changed in place. The extents must fit one message between sites."""
+"""The extent limit of a file changed in place. Sites send all its extents in one message."""
 LINKS_MAX = 65_000
 """The maximum number of hard links to one file."""
 PARTS_MAX = 10_000
@@ -46,7 +46,7 @@ PAGE_MAX = 1000
 """The maximum number of entries in one page of a listing."""
 BATCH_OPERATIONS_MAX = 512
 SUBTREE_LEASE_MS = 3_000
-"""How long a mount's subtree lease, for reading or as a delegation, lasts without a renewal."""
+"""How long a mount's subtree lease lasts without a renewal."""
 LEASES_MAX = 4096
 """The maximum number of subtree leases in one volume."""
 LEASED_PREFIX_BYTES_MAX = 400
@@ -57,6 +57,7 @@ GRANTED_INODES = 16_384
 ACCESS_KEYS_MAX = 100_000
 """The maximum number of access keys of one tenant."""
 DERIVED_KEY_PERIOD_MS = 1_800_000
-"""A derived key is handed out during one period of this length, and expires after the next one."""
+"""Time is divided into periods of this length. A key that is derived from an access key in one
+period expires at the end of the next."""
 DERIVED_KEYS_MAX = 1_000
 """The maximum number of keys that are derived from one access key in one period."""

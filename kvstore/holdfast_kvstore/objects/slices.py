@@ -9,12 +9,13 @@ from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.policies import LIMITS
 
 STANDARD_CHUNK_BYTES = (4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20)
-"""The standard chunk sizes. On very small flash, a volume or topic lacks the largest one."""
+"""The standard chunk sizes. The largest is not used if the data nodes' flash is very small."""
 STANDARD_CLASSES = len(STANDARD_CHUNK_BYTES)
 _PAGE_BYTES = 4096
 FITTED_CHUNK_BYTES = tuple(4 * pages * _PAGE_BYTES - 512 for pages in (3, 5, 7, 8, 11))
-"""The "fitted" chunk sizes. Their erasure-coded shards end just before a flash page boundary, so
-the trailer and encryption need no extra page. With a standard size, each shard needs one."""
+"""The "fitted" chunk sizes, whose erasure-coded shards end just before a flash page boundary. The
+trailer and the encryption overhead fit in that gap. With a standard size, they take an extra
+page."""
 FITTED_LEVEL = 9
 """The feature level from which a volume or topic with all standard sizes also gets fitted ones."""
 CHUNK_BYTES = STANDARD_CHUNK_BYTES + FITTED_CHUNK_BYTES
@@ -26,7 +27,7 @@ _REPLICATED_BYTES_MAX = 16 << 10
 SLICE_CHUNKS_MAX = 256
 SLICE_ID_BYTES = 16
 WRITE_SECRET_BYTES = 15
-"""The size of a write secret. With a one-byte chunk index, it has the 16 bytes of a block id."""
+"""The size of a slice's write secret. Adding a one-byte chunk index gives a block id's 16 bytes."""
 
 
 def slice_id_of(write_secret: bytes) -> bytes:
@@ -66,10 +67,12 @@ def classes_with_fitted(listed: int) -> int:
 def size_class_for(nbytes: int, classes: int, redundancy: str = "", readers: int = 0) -> int:
     """Returns the size class for a slice of `nbytes`, among the first `classes`.
 
-    Small erasure-coded slices get the class that takes the least flash, if `classes` includes the
-    fitted ones. All others get the largest standard class that pads them by at most a quarter.
-    Chunks are read whole, so if several `readers` each read a part, no chunk exceeds a part. With a
-    single reader, a fitted chunk may be larger than the slice.
+    A small erasure-coded slice gets the class that takes the least flash, if `classes` includes the
+    fitted ones. Any other slice gets the largest standard class that adds at most 25 % of padding.
+
+    `readers` is the number of readers that each read one part of the slice. Chunks are always read
+    whole, so they are kept no larger than one part. With a single reader, a fitted chunk can be
+    larger than the slice.
     """
     chunk_bytes_max = nbytes // readers if readers else STANDARD_CHUNK_BYTES[-1]
     if classes > STANDARD_CLASSES and _FITTED_BYTES_MIN <= nbytes < STANDARD_CHUNK_BYTES[-1]:
@@ -91,9 +94,9 @@ def size_class_for(nbytes: int, classes: int, redundancy: str = "", readers: int
 
 @lru_cache(maxsize=64)
 def _chunk_costs(text: str) -> tuple[int, ...]:
-    """Returns the bytes of flash for a chunk of each class, or nothing without erasure coding.
+    """Returns the bytes of flash that a chunk of each class takes, or () without erasure coding.
 
-    Half a page is added for each stored block, so that a near tie goes to fewer, larger chunks.
+    Each stored block costs an extra half page, so that fewer, larger chunks win a near tie.
     """
     if not text or not (redundancy := Redundancy.parse(text)).is_erasure_coded:
         return ()

@@ -107,7 +107,7 @@ def _check(nodes: Sequence[Node], group_count: int, width: int, current: Int32Ar
 
 
 def _kept(domains: Domains, nodes: Sequence[Node], current: Int32Array) -> Int32Array:
-    """Converts the current table to the node indices of `domains`. Former nodes become `HOLE`."""
+    """Converts the current table to the node indices of `domains`, with `HOLE` for other nodes."""
     index_of = np.full(len(nodes) + 1, HOLE, dtype=np.int32)
     index_of[domains.slots] = np.arange(domains.node_count, dtype=np.int32)
     rows = np.full((len(current), domains.width), HOLE, dtype=np.int32)
@@ -163,7 +163,7 @@ def shares(nodes: Sequence[Node], group_count: int, width: int) -> FloatArray:
 def imbalance(nodes: Sequence[Node], owners: Int32Array) -> FloatArray:
     """Returns float64[width]: the largest relative deviation of a node's load from its share.
 
-    One group is tolerated, so 0.05 means that some node is off by 5 % plus one group.
+    A deviation of one group is not counted: 0.05 means that some node is off by 5 % plus one group.
     """
     ideal = shares(nodes, *owners.shape)
     off = np.maximum(np.abs(loads(owners, len(nodes)) - ideal) - 1, 0)

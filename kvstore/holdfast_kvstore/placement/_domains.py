@@ -67,8 +67,8 @@ class Domains:
 
     @property
     def distinct_places(self) -> list[tuple[Int64Array, int]]:
-        """Two pairs: each node's rack, and how many leading owners must be in distinct racks; then
-        the same for hosts."""
+        """[(rack of each node, `rack_places`), (host of each node, `host_places`)]. The counts say
+        how many of a group's first owners must be in distinct racks, and on distinct hosts."""
         return [(self.racks, self.rack_places), (self.hosts, self.host_places)]
 
     def kind_at(self, place: int) -> Int64Array:

@@ -96,8 +96,9 @@ def _divide(
 def whole_goals(domains: Domains, shares: FloatArray, loads: Int64Array) -> Int64Array:
     """Rounds `shares` to whole groups, int64[width, nodes], so that the fewest groups move.
 
-    `loads` holds the nodes' current loads. A node's goal for the first N owners never exceeds its
-    goal for N + 1. The goals in a rack or host that every group needs add up to its exact share.
+    `loads` holds the nodes' current loads. A node's result for the first N owners never exceeds its
+    result for N + 1. If a rack or host must have an owner in every group, its nodes' results add up
+    to its exact share.
     """
     group_count = round(float(shares[0].sum()))
     goals = np.zeros(shares.shape, dtype=np.int64)
@@ -108,7 +109,8 @@ def whole_goals(domains: Domains, shares: FloatArray, loads: Int64Array) -> Int6
         for mine in _tight_parts(domains, share, group_count):
             goals[width, mine] = _round(share[mine], load[mine], limit[mine], lean[mine])
         limit = goals[width]
-        # Round the next, smaller width in the same direction, so that one move serves both.
+        # If a node gains or loses groups at this width, prefer the same change at the next smaller
+        # width, so that moving one group achieves both.
         lean = limit - load
     return goals
 

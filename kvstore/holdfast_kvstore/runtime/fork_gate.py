@@ -12,8 +12,8 @@ from threading import Condition
 FORK_S_MAX = 3.0
 """The default limit on a fork's wait, which is a little longer than one attempt of a call."""
 _ENTRY_FACTOR = 5
-"""A thread waits to enter the gate for up to this multiple of `fork_s_max`. Its wait therefore
-outlasts the fork's own, and it does not enter during the fork."""
+"""A thread waits for a fork to finish for up to this multiple of `fork_s_max`. The fork itself
+waits at most `fork_s_max`, so it normally finishes before the thread stops waiting."""
 
 
 class ForkGate:

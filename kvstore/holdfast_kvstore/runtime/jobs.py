@@ -175,7 +175,6 @@ class JobThread:
         return not self._thread.is_alive()
 
     def status(self) -> JobStatus:
-        """Returns a copy of the job's status, with its progress counters."""
         return replace(self._status, figures=self._job.status())
 
     def _run(self) -> None:

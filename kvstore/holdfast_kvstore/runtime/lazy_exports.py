@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-# Import this module eagerly. A lazy export might first be used after the main thread has ended, and
-# by then Python refuses to import it.
+# Import this module now, because Python refuses to import it after the main thread has ended. A
+# lazy export that needs it might first be used that late.
 import concurrent.futures.thread  # noqa: F401
 import sys
 from collections.abc import Callable, Mapping

@@ -59,7 +59,7 @@ def group_folders(controller: str, mounted: Path, own: Path) -> Iterator[tuple[P
         if controllers and controller not in controllers.split(","):
             continue
         top, version = (mounted / controller, 1) if controllers else (mounted, 2)
-        # In a container, `name` may be a path on the host. Only `top` then exists here.
+        # In a container, `name` can be the host's path, so only `top` may exist.
         group = top / name.strip("/")
         for folder in (group, *group.parents):
             yield folder, version

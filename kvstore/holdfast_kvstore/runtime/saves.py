@@ -1,9 +1,10 @@
 """File objects that are stored when they are closed, but do not overwrite a file after a failure.
 
-`close` never replaces an existing file while an exception is being handled that was raised after
-the file was opened. Wrappers such as `fsspec.open` and pandas' writers close the file without
-passing on their exception, so `close` cannot tell that from a deliberate call in an `except`
-clause. A `with` block on the file itself knows whether it failed, and stores all or nothing.
+Wrappers such as `fsspec.open` and pandas' writers call `close` even if the writing has failed, and
+do not pass on the exception. So `close` never replaces an existing file while an exception that was
+raised after the open is being handled. That includes a deliberate `close` in an `except` clause,
+which looks the same. A `with` block on the file itself knows whether it failed, and stores all or
+nothing.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class SaveState:
         self._earlier = sys.exception()
         self._has_ended = self._has_warned = False
         self.exception_name = ""
-        """The type of the exception that was in flight at the end, or empty."""
+        """The type of the exception that was being handled when `end` was called, or empty."""
 
     def end(self, *, has_succeeded: bool = False) -> None:
         """Records the end of writing. Only the first call, from the outermost wrapper, counts."""

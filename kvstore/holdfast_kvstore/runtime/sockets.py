@@ -69,7 +69,7 @@ class Connection(Protocol):
 
     @property
     def deadline_s(self) -> float:
-        """The connection's deadline. To make room, the idle connection that is due first closes."""
+        """The connection's deadline. A full server closes the idle connection with the earliest."""
 
     async def serve(self) -> None:
         """Handles requests until the connection ends."""

@@ -1,8 +1,8 @@
-"""Waits that block a thread, but only suspend a call that runs on an event loop.
+"""Wait functions that let the same code run either blocking or on an event loop.
 
-Code that waits through this module is written once and has both forms. Called directly, it blocks.
-Under `await on_loop(...)` it runs in a greenlet on the loop's thread, and each wait gives way to
-the loop's other tasks. Such code must not hold a lock during a wait, or keep state by thread.
+Code that waits through this module blocks its thread when it is called directly. Under `await
+on_loop(...)`, it runs in a greenlet on the loop's thread, and each wait yields to the loop's other
+tasks. Such code must not hold a lock during a wait, or use thread-local state.
 """
 
 from __future__ import annotations
@@ -133,9 +133,10 @@ async def on_loop(call: Callable[[], Result]) -> Result:
 
 
 def _run_calls(calls: list[Any]) -> None:
-    """A greenlet's main loop: replaces the call in `calls` with its outcome, then gets a new list.
+    """A greenlet's main loop. It runs the call in `calls`, and puts the outcome in its place.
 
-    The caller empties the list, so an idle greenlet keeps no object alive.
+    It then switches to its parent, which later resumes it with a new list. The parent empties the
+    list, so an idle greenlet keeps no object alive.
     """
     from greenlet import GreenletExit, getcurrent
 

@@ -11,7 +11,7 @@ from holdfast_kvstore.errors import InvalidArgument
 PROTOCOL_HEADER = "holdfast-protocol"
 CLIENT_ADDRESS_HEADER = "holdfast-client-address"
 GATEWAY_HEADER = "holdfast-gateway"
-"""Carries a gateway token, which vouches for the protocol and client address headers."""
+"""The header with a gateway's token, which proves that the two headers above can be trusted."""
 PROTOCOL_PATTERN = r"[a-z0-9-]{1,16}"
 ADDRESS_PATTERN = r"[0-9a-fA-F:.]{2,45}"
 AUDIT_LEVELS = ("off", "writes", "all")
@@ -20,8 +20,8 @@ OUTCOMES = ("done", "failed", "denied")
 STATEMENT_ACTIONS = ("Query", "Update", "Ingest", "Plan")
 """The actions of SQL statements. "Plan" is for a statement that failed before it ran."""
 STATEMENT_CHARACTERS_SENT = 16 << 10
-"""How much of a SQL statement is sent for auditing. It is more than a record keeps, so that a
-secret that crosses the record's limit arrives whole and can be masked."""
+"""How much of a SQL statement is sent for auditing. An audit record keeps less. The excess lets a
+secret that spans the record's cut-off arrive whole, so that it can be recognized and masked."""
 PAGE_RECORDS_MAX = 1000
 REPORTED_MAX = 256
 """The maximum number of refusals in one report of a gateway or a data node."""

@@ -157,8 +157,9 @@ class ReplayCache:
     def __init__(
         self, entries_max: int = 1 << 21, monotonic_s: Callable[[], int] | None = None
     ) -> None:
-        """`entries_max` must exceed a large cluster's heartbeats during one nonce lifetime. If
-        `monotonic_s` is given, nonces expire by it, because the time passed to `add` can jump."""
+        """`entries_max` must exceed a large cluster's number of heartbeats in one nonce lifetime.
+        If `monotonic_s` is given, it times the expiry instead of `add`'s `now_s`, which can
+        jump."""
         if entries_max < 1:
             raise InvalidArgument(f"entries_max is {entries_max}, it must be at least 1")
         self._entries_max = entries_max

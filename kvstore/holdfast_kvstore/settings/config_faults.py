@@ -45,7 +45,7 @@ def _fault(found: Mapping[str, Any]) -> str:
         return f"{field} is not a known setting"
     if kind == "value_error":
         text = str(found["msg"]).removeprefix("Value error, ")
-        # Add no field name for a whole section: its validator's message names the fields.
+        # If a whole section failed validation, the message already names the fields.
         together = isinstance(found["input"], Mapping)
         return text if together or not field else f"{field}: {text}"
     value = "set" if _SECRET & set(found["loc"]) else _shown(found["input"])

@@ -16,8 +16,8 @@ CONFIG_BYTES_MAX = 1 << 20
 
 
 def check_config_size(path: Path) -> None:
-    """Raises ConfigInvalid unless `path` is a regular file of at most `CONFIG_BYTES_MAX` bytes:
-    others, such as devices, may never end. Raises OSError if there is no such file."""
+    """Raises ConfigInvalid unless `path` is a regular file of at most `CONFIG_BYTES_MAX` bytes.
+    Reading a device or a pipe might never end. Raises OSError if there is no such file."""
     size = path.stat().st_size
     if not path.is_file():
         raise ConfigInvalid(f"configuration {path} is not a regular file")

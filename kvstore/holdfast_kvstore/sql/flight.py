@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 SERVICE = "arrow.flight.protocol.FlightService"
 BOUND_STATEMENT = "CommandBoundStatement"
 NO_SCHEMA_HEADER = "holdfast-no-schema"
-"""Says that the client reads the schema from the result, so `GetFlightInfo` need not plan."""
+"""The header by which a client says that it takes the schema from the result. `GetFlightInfo` then
+does not have to plan the statement."""
 VOLUME_HEADER = "holdfast-volume"
 NAMESPACE_HEADER = "holdfast-namespace"
 SCANNED_TRAILER = "holdfast-scanned-bytes"

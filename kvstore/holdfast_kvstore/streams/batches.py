@@ -29,8 +29,8 @@ LOG_APPEND_TIME, _TRANSACTIONAL = 0x08, 0x30
 _TIMESTAMP_MAX_START = 35
 _INSPECTED_BYTES_MAX = 16 << 20
 _INSPECTED_EXPANSION_MAX = 256
-"""To check a batch, it is decompressed to at most this multiple of its size, and at most the size
-above. A small batch therefore cannot cause much work."""
+"""To check a batch, it is decompressed to at most this multiple of its size, and at most
+`_INSPECTED_BYTES_MAX`. A small batch therefore cannot cause much work."""
 _FRAME = struct.Struct(">8xi45xi")
 
 
@@ -105,7 +105,7 @@ def summarize(partition: int, batch: Data) -> Summary:
 
 
 def is_compressed(batch: object) -> bool:
-    """Returns whether `inspect` may have to decompress what a caller has given as a batch."""
+    """Returns whether `batch` has a compression codec. It accepts any unvalidated value."""
     if not isinstance(batch, Data) or len(batch) < HEADER.size:
         return False
     return bool(batch[CRC_END + 1] & CODEC_MASK)
@@ -130,7 +130,7 @@ def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
     except RecordsTooLargeError:
         timestamp_min, timestamp_max, lacks_key = 2**63 - 1, summary.timestamp_max, False
         first_ms = Header._make(HEADER.unpack_from(batch)).first_timestamp
-        # Too low a maximum would hide the batch from searches by time.
+        # Fix a maximum timestamp that is clearly too low, or searches by time would skip the batch.
         if timestamp_max < first_ms:
             timestamp_max = max(first_ms, time.time_ns() // 1_000_000)
     except RecordsError as error:

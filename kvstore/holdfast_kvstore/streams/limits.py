@@ -16,7 +16,7 @@ GROUPS_MAX = 10_000
 OFFSET_BYTES_MAX = 16 << 20
 """The size limit of the committed offsets of one topic, below feature level 10."""
 OFFSET_END = 1 << 63
-"""All offsets are below this. A committed value from here on encodes a negative number."""
+"""All offsets are below this. A committed value at or above it encodes a negative number."""
 MEMBERSHIP_BYTES_MAX = 512 << 10
 TENANT_MEMBERSHIP_BYTES_MAX = 16 << 20
 MEMBERSHIP_MS = 300_000

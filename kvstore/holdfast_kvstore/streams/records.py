@@ -100,10 +100,10 @@ def decode_batches(
 
 
 def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, int] | None:
-    """Returns the offset and time of the first record of that time or later, or None.
+    """Returns the offset and time of the first record at or after `timestamp_ms`, or None.
 
-    A gateway does this for its tenants, so the work is bounded: for a batch that is too large to
-    search, or is not valid, it returns the batch's first offset and its largest time.
+    A gateway runs this on tenants' data, so the work is bounded. For a batch that is invalid or too
+    large to search, the result is the batch's first offset and its largest timestamp.
     """
     view = memoryview(data)
     for start, end, count in batches.frames(view):
@@ -116,7 +116,7 @@ def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, in
                 for offset, time_ms in _times(view[start:end], header):
                     if offset >= offset_min and timestamp_ms <= time_ms <= header.timestamp_max:
                         return offset, time_ms
-                if header.offset < offset_min:  # Only records before `offset_min` were late enough.
+                if header.offset < offset_min:  # Any match was before `offset_min`.
                     continue
         return max(header.offset, offset_min), header.timestamp_max
     return None

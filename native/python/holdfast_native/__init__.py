@@ -1,4 +1,4 @@
-"""What touches every byte of Holdfast: chunk engine, block protocol, Raft core."""
+"""The Rust code on Holdfast's data path: the block store, the block protocol and the Raft core."""
 
 from holdfast_native._native import (
     Census,

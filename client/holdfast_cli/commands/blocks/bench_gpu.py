@@ -24,8 +24,8 @@ _BLOCK_BYTES = 1 << 20
 _KEY_BYTES = 16
 _LAYERS = 32
 _BUSY_FILLS = 32
-"""The number of kernels that are queued on the CUDA stream before each call. A call that does not
-wait for the stream then transfers wrong bytes, which the benchmark detects."""
+"""How many kernels are queued to keep the CUDA stream busy before each put or get. If the put or
+get fails to wait for them, it transfers wrong bytes, which the benchmark detects."""
 _DEADLINE_S = 120.0
 _TORCH_TYPES = ("bfloat16", "float8_e4m3fn")
 
@@ -78,8 +78,6 @@ def _paths(index: int, rdma_device: str) -> list[bool]:
 
 @dataclass(frozen=True, slots=True)
 class _Row:
-    """The throughput of one case whose round trip returned the correct bytes."""
-
     case: str
     path: str
     put_bytes_per_s: float
@@ -127,7 +125,7 @@ class _RoundTrips:
         return Segments.paged(planes, range(self._blocks)[::-1])
 
     def _torch_tensors(self) -> Iterator[tuple[str, Any]]:
-        """Yields the array as PyTorch tensors. Meanwhile, PyTorch uses the array's CUDA stream."""
+        """Yields the array as PyTorch tensors, and keeps PyTorch on the array's CUDA stream."""
         if importlib.util.find_spec("torch") is None:
             return
         import torch

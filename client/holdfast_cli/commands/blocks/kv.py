@@ -179,7 +179,7 @@ def _stat_cells(index: int, block: BlockStat) -> tuple[object, ...]:
 
 @contextmanager
 def _seekable(file: str) -> Iterator[BinaryIO]:
-    """Opens a file, or standard input for -. A stream is first copied to a temporary file."""
+    """Opens a file, or standard input for "-". A stream is first copied to a temporary file."""
     if file != "-" and expand_home(file).is_file():
         with expand_home(file).open("rb") as content:
             yield content

@@ -42,7 +42,7 @@ TimeToLive = Annotated[
 _COLUMNS = ("space", "number", "block", "class", "redundancy", "ttl", "priority", "fingerprint")
 _USAGE_COLUMNS = ("memory used", "flash used")
 _DIGEST_FIRST = re.compile(r"sha256:[0-9a-f]{64}(?![0-9a-f])")
-"""The start of a fingerprint that an engine integration wrote."""
+"""Matches the digest with which an inference engine's integration starts a fingerprint."""
 _DIGEST_SHOWN = len("sha256:") + 12
 _TEXT_SHOWN = 24
 
@@ -233,7 +233,7 @@ def _cells(info: pb.SpaceInfo) -> tuple[object, ...]:
 
 
 def _usage_cells(info: pb.SpaceInfo) -> tuple[str, str]:
-    if not info.HasField("usage"):  # from a metadata node of an earlier release
+    if not info.HasField("usage"):  # Metadata nodes of earlier releases report no usage.
         return "-", "-"
     return human_bytes(info.usage.memory_bytes), human_bytes(info.usage.flash_bytes)
 

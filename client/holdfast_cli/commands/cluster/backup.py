@@ -125,7 +125,7 @@ def finish(
     context: typer.Context,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Report what a restored cluster lacks and what is orphaned, and end its recovery mode.
+    """Report the lost and the orphaned data of a restored cluster, and end its recovery mode.
 
     Example: [bold]holdfast backup finish[/]
     """

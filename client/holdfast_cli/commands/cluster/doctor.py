@@ -80,7 +80,6 @@ def _examine_nodes(folder: Path | None) -> list[Finding]:
 
 
 def _ask(connection: ConnectionOptions) -> list[Finding]:
-    """Runs the checks that need the cluster secret, if it is configured."""
     if not (connection.address and connection.secret):
         return []
     try:

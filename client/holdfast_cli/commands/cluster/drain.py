@@ -84,14 +84,14 @@ def listed(admin: AdminClient) -> Sequence[pb.NodeInfo] | None:
 
 
 def left_on(nodes: Sequence[pb.NodeInfo], node: int) -> int | None:
-    """Returns the number of groups that the node still holds or serves, and at least 1 while it has
-    blocks. Returns None if it has no groups, but its block count is not known yet."""
+    """Returns how many groups the node still holds or serves, and at least 1 while it has blocks.
+    Returns None if the node has no groups and has not reported its number of blocks yet."""
     for found in nodes:
         if found.id == node:
             if found.state in (pb.NODE_STATE_UP, pb.NODE_STATE_DOWN):
                 raise FailedPrecondition(f"the drain of node {node} was cancelled")
             held = max(found.groups + found.groups_to_move, 1 if found.load.blocks else 0)
-            # Without a load report, the block count is unknown. A node that is out needs none.
+            # The block count is in the load report. Do not wait for that if the node is out.
             is_known = found.HasField("load") or found.state == pb.NODE_STATE_OUT
             return held if held or is_known else None
     raise NotFound(f"node {node} was removed during the drain")

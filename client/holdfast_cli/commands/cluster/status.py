@@ -94,8 +94,9 @@ def status(
 def confirmed_status(
     admin: AdminClient, is_fine: Callable[[pb.StatusReply], bool], *, with_jobs: bool = False
 ) -> pb.StatusReply:
-    """Returns the status, and retries if `is_fine` rejects it. One bad sample proves nothing,
-    because the Raft leader briefly marks every peer as inactive at each quorum check."""
+    """Returns the cluster's status, and asks again if `is_fine` rejects it. A healthy cluster can
+    look unhealthy for a moment, as the Raft leader marks its peers inactive at each quorum
+    check."""
     for _ in range(_ATTEMPTS - 1):
         found = admin.status(with_jobs=with_jobs)
         if is_fine(found):

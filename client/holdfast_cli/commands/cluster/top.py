@@ -72,7 +72,7 @@ def _of_operator(admin: AdminClient, tenant: str) -> Sample:
 
 
 def _watch(sample: Callable[[], Sample], interval_s: float) -> None:
-    last = sample()  # A wrong address or key ends the command with the usual message.
+    last = sample()  # Outside the loop, so that a wrong address or key is not retried.
     notice: RenderableType = ""
     with _key_presses() as wait_for_key, Live(console=out, screen=True, auto_refresh=False) as live:
         while True:
@@ -89,7 +89,7 @@ def _watch(sample: Callable[[], Sample], interval_s: float) -> None:
 
 @contextmanager
 def _key_presses() -> Iterator[Callable[[float], bytes]]:
-    """Yields a function that waits some seconds for a key press, and returns the key or b""."""
+    """Yields a function that waits for a key press, and returns the key, or b"" on timeout."""
 
     def sleep(seconds: float) -> bytes:
         time.sleep(seconds)

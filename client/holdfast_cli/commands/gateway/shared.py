@@ -147,8 +147,8 @@ def _config(
             )
         source = token_from_secret(connection.secret)
     upstream = Upstream(address, connection.tls, connection.deadline_s, token=source)
-    # Limits apply per worker, so several workers would multiply a --max-* option. If the user has
-    # set one, the gateway therefore defaults to a single worker.
+    # Each worker enforces the --max-* limits separately, so N workers would allow N times as much.
+    # If the user has set such a limit, the gateway therefore defaults to a single worker.
     sources = [context.get_parameter_source(it) for it in context.params if it.startswith("max_")]
     is_limited = any(it is not None and it.name != "DEFAULT" for it in sources)
     return GatewayConfig(

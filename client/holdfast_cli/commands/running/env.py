@@ -38,9 +38,9 @@ _AWS_VARIABLES = {
 def env(context: typer.Context, data: Data = None, as_json: AsJson = False) -> None:
     """Print shell exports that point other tools at the cluster of `holdfast up`.
 
-    They hold the addresses of its gateways, the tenant's API key, and an access key that is created
-    once. With an S3 or vectors gateway, they include the AWS_* variables. The output is secret.
-    In JSON, a gateway that does not run is null.
+    The variables contain the gateways' addresses, the tenant's API key, and an access key that the
+    first call creates. With an S3 or vectors gateway, the AWS_* variables are set too. The output
+    is secret. In JSON, a gateway that does not run is null.
 
     Example: [bold]eval "$(holdfast env)"[/]
     """
@@ -65,7 +65,7 @@ def env(context: typer.Context, data: Data = None, as_json: AsJson = False) -> N
         variable = f"HOLDFAST_{name.upper()}"
         # Unset the variable of a gateway that does not run, as it may hold a stale address.
         print(f"unset {variable}" if value is None else f"export {variable}={shlex.quote(value)}")
-    # Without these gateways, the user's own AWS credentials are left alone.
+    # Replace the user's own AWS credentials only if a gateway with an AWS API is running.
     if values["s3"] or values["vectors"]:
         for variable, name in _AWS_VARIABLES.items():
             if (value := values[name]) is not None:

@@ -109,7 +109,7 @@ def logs(
 
 
 def local_directory(context: typer.Context, data: Path | None) -> Path | None:
-    """Returns the local cluster's directory: `data`, or else the directory of the secret's file."""
+    """Returns the local cluster's directory: `data`, or else that of the cluster secret's file."""
     if data is not None:
         if not (data / "cluster.json").exists():
             raise NotFound(f"{data} is not the directory of a local cluster")

@@ -128,7 +128,7 @@ def up(
 
 
 def _report_running(current: Context, data: Path | None) -> None:
-    """Prints a notice if the context names a running local cluster other than that in `data`."""
+    """Warns if `current` points to a running local cluster whose directory is not `data`."""
     directory = Path(current.secret.removeprefix("file:")).parent
     if not current.secret.startswith("file:") or (data and data.resolve() == directory):
         return
@@ -151,7 +151,7 @@ def _run(
 
     def report(step: str) -> None:
         nonlocal is_first_step
-        # Take the lock only now, when the cluster has checked that its directory is not in use.
+        # Lock the directory at the first step. By then, `cluster.start` has found it unused.
         if is_first_step:
             is_first_step = False
             cleanup.callback(os.close, hold_lock(cluster.directory))
@@ -243,10 +243,11 @@ class ContextFile:
         return found if replaces else None
 
     def restore(self, keep: bool) -> None:
-        """Puts back the context that `write` replaced. If none, deletes the file unless `keep`.
+        """Restores the context that `write` replaced. If there was none, deletes the file, unless
+        `keep` is set.
 
-        A file that someone has changed since `write` is left alone. Its backup is then kept too,
-        unless the backup's cluster has been deleted.
+        If someone has changed the file since `write`, it is left alone. The backup file then stays
+        too, unless the cluster that it points to has been deleted.
         """
         backup = self.backup if self.backup is not None and self.backup.exists() else None
         if backup is not None and not _is_usable(self._replaced):

@@ -90,7 +90,7 @@ def set_policy(
 
 @app.command("clear")
 def clear(context: typer.Context, tenant: Tenant, volume: Volume = None) -> None:
-    """Remove a policy. Shares that it ended are not restored, and no replica is removed.
+    """Remove a policy. Volumes that it unshared are not shared again, and no replica is removed.
 
     Example: [bold]holdfast policy clear team-a --volume records[/]
     """

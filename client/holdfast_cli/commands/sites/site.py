@@ -76,7 +76,8 @@ def add(
 ) -> None:
     """Pair this site with the one that printed the token. Both gateways must be running.
 
-    --label gives the other site its labels here. --gateway overrides its address.
+    --label sets the labels that this site records for the other site. --gateway overrides the other
+    site's address.
 
     Example: [bold]holdfast site add - < eu.token[/]
     """

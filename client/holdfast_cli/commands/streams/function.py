@@ -78,7 +78,7 @@ def run(
 
 @app.command("list")
 def list_functions(context: typer.Context, as_json: AsJson = False) -> None:
-    """List the functions, with the events that wait, have failed or are lost.
+    """List the functions, with their numbers of waiting, failed and lost events.
 
     Example: [bold]holdfast function list[/]
     """

@@ -134,7 +134,6 @@ TableHold = Annotated[
 
 
 def _settings(context: typer.Context) -> dict[str, Any]:
-    """Returns the options that `create` and `update` share, under their names in the client."""
     return {setting: context.params[option] for option, setting in _SETTING_OF_OPTION.items()}
 
 

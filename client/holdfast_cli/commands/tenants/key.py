@@ -91,9 +91,9 @@ def create(
 ) -> None:
     """Create an access key, whose secret is shown only once.
 
-    A key that names no volume, prefix, space or topic covers all of them. Otherwise it covers only
-    what it names. With --json, the output has the key's id and secret apart, as S3 and Kafka
-    clients need them.
+    A key that names no volume, prefix, space or topic has access to all of them. Otherwise it has
+    access only to those that it names. With --json, the key's id and secret are separate fields, as
+    S3 and Kafka clients need them.
 
     Example: [bold]holdfast key create --volume datasets --prefix public/ --actions read,list
     --expires-in 7d --key-file reader.key[/]
@@ -145,7 +145,7 @@ def revoke(
 
     Example: [bold]holdfast key revoke HFK3T7QZ2M5XW4RB6YDA[/]
     """
-    if split_token(key_id):  # The confirmation prompt would print the secret.
+    if split_token(key_id):  # Refuse a token before the prompt below prints its secret.
         raise InvalidArgument("that is a secret token: pass the key's id, which starts with HF")
     confirm_unless(yes, f"Revoke access key {key_id}?")
     with connection_of(context).cluster() as cluster:

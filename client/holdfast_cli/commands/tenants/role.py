@@ -107,9 +107,9 @@ def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
 
 @app.command("assume")
 def assume(context: typer.Context, as_json: AsJson = False) -> None:
-    """Print a short-lived key of a role, for a program that takes no token file.
+    """Print a short-lived key of a role, for a program that cannot use a token file.
 
-    With --json, the output has the key's id, secret and expiry apart.
+    With --json, the key's id, secret and expiry are separate fields.
 
     Example: [bold]holdfast role assume --role demo/trainer --token-file token[/]
     """

@@ -214,7 +214,7 @@ def sync(
 def _locations(
     context: typer.Context, arguments: list[str], ignore_checksum: bool
 ) -> Iterator[Locations]:
-    """Yields the parser of the arguments. It connects to the cluster only if one names a volume."""
+    """Yields a parser for `arguments`. Connects to the cluster only if they name a volume."""
     with ExitStack() as stack:
         cluster = cache(lambda: stack.enter_context(connection_of(context).cluster()))
         if any(is_url(text) and not is_bucket_url(text) for text in arguments):
@@ -242,7 +242,7 @@ def _summary(transfer: Transfer, deleted: int | None) -> str:
 
 
 def _check_sync(source: Location, destination: Location) -> Item:
-    """Checks that neither side is a file or contains the other. Returns the source's item."""
+    """Checks that neither side is a file or contains the other. Returns the source's `Item`."""
     if Aliases().overlap(source, destination):
         raise InvalidArgument(f"{source} and {destination} overlap: neither may contain the other")
     top, found = source.stat(follow=True), destination.existing()

@@ -85,7 +85,8 @@ def _named_entry(volume: Volume, path: str, *, follow: bool) -> Entry:
 
 
 def _listing(volume: Volume, path: str, top: Entry, recursive: bool) -> tuple[str, Iterator[Entry]]:
-    """Returns the directory and the entries that `ls` shows. A file is its own only entry.
+    """Returns the directory and the entries that `ls` shows. For a file, the only entry is the file
+    itself.
 
     `top` is the entry that `path` resolves to. The returned paths start with `path` as the user
     wrote it, even if it leads through symbolic links.
@@ -240,7 +241,7 @@ def undelete(
         guard = NameGuard(volume)
 
         def select(paths: Sequence[str]) -> list[bool]:
-            batch.close()  # The previous batch has been restored.
+            batch.close()  # Release the paths of the previous batch, which has been restored.
             errors = batch.enter_context(guard.writing_all(paths))
             for each, error in zip(paths, errors, strict=True):
                 if error is not None:

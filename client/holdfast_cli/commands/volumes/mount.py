@@ -153,7 +153,7 @@ def mount(
     def on_ready(is_read_only: bool) -> None:
         if detached is not None and log_path is not None:
             how = " read-only" if is_read_only else ""
-            # Programs may already be using the mount, so a closed terminal must not end it.
+            # Programs may already use the mount, so keep it even if the terminal has closed.
             with suppress(OSError, SystemExit):
                 inform(f"mounted {url}{how} at {directory}; the log is {log_path}")
             with suppress(BrokenPipeError):

@@ -60,10 +60,11 @@ def diff(
 ) -> None:
     """Show what a clone has changed, or what differs between two states of a volume.
 
-    A clone alone is compared with the state in which it began, or which was last merged.
+    With one argument, the clone is compared with its state at its last merge, or at its creation if
+    it was never merged.
 
-    Examples: [bold]holdfast volume diff agent-1 --patch[/],
-    [bold]holdfast volume diff datasets@monday datasets[/]
+    Examples: [bold]holdfast volume diff agent-1 --patch[/], [bold]holdfast volume diff
+    datasets@monday datasets[/]
     """
     if patch and as_json:
         raise InvalidArgument("pass either --patch or --json")

@@ -110,7 +110,6 @@ class ChainSearch:
 
 
 def _chain_to(link_of: dict[int, Link], giver: int) -> list[Link]:
-    """Returns the links that lead from `giver` back to the node at which the search began."""
     chain: list[Link] = []
     while giver in link_of:
         chain.append(link_of[giver])

@@ -1,8 +1,8 @@
 """Removes owners that left or that violate a failure domain, and fills the resulting holes.
 
-A new owner can take the index of the hole, or another index while the other owners shift by one.
-All these choices move the same number of blocks. The chosen one favors underloaded nodes among the
-first N owners, for every N.
+A hole is a position without an owner. A new owner can take the hole's index, or take another index
+while the other owners shift. All these choices move the same number of blocks. The one that is
+chosen best balances how often each node is among the first N owners, for every N.
 """
 
 from __future__ import annotations
@@ -76,7 +76,6 @@ def _best_row(table: Table, group: int, hole: int, reorder: bool) -> Int32Array 
 
 
 def _orders(width: int, reorder: bool) -> list[tuple[int, ...]]:
-    """Returns the permutations of a group's owners to try, starting with the current order."""
     if not reorder:
         return [tuple(range(width))]
     return list(permutations(range(width)))
@@ -101,6 +100,7 @@ def _cost(
             weight = _SET_WEIGHT if prefix == len(row) - 1 else 2
             cost += weight * (spare[prefix, free] >= 0)
         else:
-            # A node that is underloaded at this earlier index is better saved for another group.
+            # This node should be among the first `prefix` + 1 owners more often, so do not use it
+            # at a later index.
             cost += spare[prefix, free] < 0
     return cost

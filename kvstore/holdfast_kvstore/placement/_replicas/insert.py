@@ -1,9 +1,9 @@
 """Inserts underloaded nodes into groups, so that one move improves the balance at every index.
 
-A node that enters a group displaces the owner at that index. That owner either takes a later index
-and displaces the owner there, or leaves the group. For each N that includes the new node, exactly
-one node thus drops out of the first N owners. An insertion is accepted only if each such node has
-too many groups for that N, so that no data has to move twice.
+A node that is inserted at an index displaces the owner there. That owner either takes a later index
+and displaces another, or leaves the group. Wherever the new node joins the first N owners, exactly
+one node thus drops out of them. An insertion is accepted only if that node is among the first N
+owners of too many groups. Otherwise it would need another group back, and data would move twice.
 """
 
 from __future__ import annotations
@@ -65,7 +65,8 @@ def insert_needy(table: Table, slacks: Int64Array) -> None:
     needy = np.flatnonzero(table.set_spare < -table.slack[-1]).tolist()
     if not needy:
         return
-    # Insertions only lower the other nodes' loads, so the candidate groups can only get fewer.
+    # Compute the candidates once, and then only filter them. An insertion lowers the other nodes'
+    # loads, so it never makes another group a candidate.
     every = np.arange(len(table.rows))
     candidates = [_candidates(table, variant, slacks, every) for variant in variants]
     for sparing in (True, False) if table.behind is not None else (False,):

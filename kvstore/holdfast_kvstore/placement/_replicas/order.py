@@ -27,7 +27,8 @@ PHASES_MAX = 10_000
 class _Edges:
     """The possible swaps of two owners within a group, as parallel arrays.
 
-    The giver moves to a later index, and the taker to an earlier one. Later entries are preferred.
+    The owner in `givers` moves to a later index, and the one in `takers` to an earlier index. Swaps
+    later in the arrays are preferred.
     """
 
     groups: Int64Array
@@ -179,13 +180,12 @@ def exchange_rows(table: Table, prefix: int) -> None:
                     break
                 giving = _rows_free_for(table, giver, place, taker)
                 taking = _rows_free_for(table, taker, behind, giver)
-                # The lists are disjoint, because a group that has both nodes is in neither.
+                # No group is in both lists, because each list skips groups with both nodes.
                 count = min(wanted, len(giving), len(taking))
                 table.put(giving[:count], place, taker)
                 table.put(taking[:count], behind, giver)
 
 
 def _rows_free_for(table: Table, owner: int, place: int, other: int) -> Int64Array:
-    """Returns the rows in which `other` could replace `owner` at `place`."""
     mine = np.flatnonzero(table.rows[:, place] == owner)
     return mine[~table.domains.conflicts(table.rows[mine], place, np.array(other))]

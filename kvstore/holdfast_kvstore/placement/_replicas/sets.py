@@ -64,15 +64,15 @@ class _Step:
         return np.where(spare > self.giver_slack, spare, 0)
 
     def take_directly(self) -> None:
-        """Lets takers replace givers directly, first where that also balances a single index."""
+        """Replaces overloaded owners by underloaded ones, first where `by_place` allows it."""
         for by_place in (True, False):
             for node in self.takers():
                 for place in range(self.table.domains.width):
                     self._take(by_place, place, node)
 
     def _take(self, by_place: bool, place: int, node: int) -> None:
-        """Lets `node` replace overloaded owners at index `place`. With `by_place`, it does so only
-        as far as that also improves both nodes' loads at this one index."""
+        """Lets `node` replace overloaded owners at index `place`. With `by_place`, `node` must also
+        have too few groups at this index, and the replaced owner too many."""
         table = self.table
         wanted = -int(table.set_spare[node])
         spare = self.giving()
@@ -96,7 +96,6 @@ class _Step:
         table.put(groups[:wanted], place, node)
 
     def take_by_chains(self) -> None:
-        """Uses chains through other nodes where no direct exchange is possible."""
         search = ChainSearch(self.table, self.moves)
         budget = max(1, CHAIN_CELLS_MAX // self.table.rows.size)
         hopeless: set[int] = set()

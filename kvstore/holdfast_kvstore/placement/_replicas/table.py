@@ -90,7 +90,7 @@ class Table:
 
     @property
     def slack(self) -> Int64Array:
-        """int64[width, nodes]: by how many groups a load may differ from its goal uncorrected."""
+        """int64[width, nodes]: the tolerated difference between a node's load and its target."""
         part = 0.0 if self.before is None else SLACK
         slack: Int64Array = (self.goals * part).astype(np.int64)
         return slack

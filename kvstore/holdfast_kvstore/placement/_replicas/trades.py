@@ -21,7 +21,8 @@ from holdfast_kvstore.placement._replicas.table import Table, place_loads, was_a
 WORTH = 1.02
 """Trades are tried only if more groups would move than this multiple of the necessary minimum."""
 OFFERS_MAX = 4_000_000
-"""The most alternatives to consider. Larger clusters skip trades, as they have more choice."""
+"""The most alternative owner lists to consider. A cluster with more skips the trades. It needs them
+less, because its many nodes give the earlier passes more choice."""
 ROUNDS_MAX = 64
 
 
@@ -35,7 +36,7 @@ class _Offers:
 
     effects: Int64Array
     costs: Int64Array
-    """How many more owners would be new with each offer, summed over the first N for every N."""
+    """Each offer's data movement: the extra new owners among the first N, summed over all N."""
     groups: Int64Array
     rows: Int32Array
 

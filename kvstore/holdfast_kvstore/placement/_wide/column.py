@@ -38,13 +38,15 @@ class Column:
     loads: Int64Array
     """int64[nodes]: in how many groups a node is among the first place + 1 owners now."""
     slack: Int64Array
-    """int64[nodes]: by how many groups a node's load may differ from its goal uncorrected."""
+    """int64[nodes]: the tolerated difference between `loads` and `goal`, in groups."""
     limits: list[tuple[Int64Array, Int64Array]]
-    """For racks and for hosts: the one that each node is in, and its most owners in one group."""
+    """One pair for racks and one for hosts: (the rack or host of each node, the most owners that
+    each rack or host should have in one group)."""
     needed: BoolArray
     """bool[nodes]: the nodes whose rack or host must have an owner in every group."""
     urgent: BoolArray
-    """bool[groups]: the groups that must take a `needed` node now, or run out of columns for it."""
+    """bool[groups]: the groups that must take a `needed` node in this column, because the later
+    columns are too few for the racks or hosts that they still lack."""
 
     @classmethod
     def of(
@@ -95,7 +97,6 @@ class Column:
 
     @property
     def owners(self) -> Int32Array:
-        """int32[groups]: each group's owner in this column."""
         return self.rows[:, self.place]
 
     @property
@@ -140,8 +141,9 @@ class Column:
     def costs_of_all(self, groups: Int64Array) -> Int64Array:
         """Returns int64[groups, nodes]: the cost of making each node the owner in this column.
 
-        The cost is 0 if the node owned the group in this or an earlier column, and 1 in a later
-        one. It is 4 for a new owner, or 8 if that also displaces a later owner in its rack or host.
+        The cost is 0 if the node owned the group in this or an earlier column, and 1 if in a later
+        column. It is 4 for a new owner, or 8 if the new owner shares a rack or host with a later
+        owner, which would then have to move too.
         """
         shape = (len(groups), self.domains.node_count)
         if self.before is None:
@@ -278,7 +280,6 @@ class _Ways:
             self._count(chosen, 1)
 
     def _free(self, groups: Int64Array, node: int) -> Int64Array:
-        """Returns those of `groups` in which `node` can be the owner in this column."""
         nodes = np.full(len(groups), node, dtype=np.int64)
         return groups[self.column.is_free(groups, nodes, spread=self.spread)]
 

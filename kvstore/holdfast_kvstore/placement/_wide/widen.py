@@ -20,7 +20,8 @@ from holdfast_kvstore.placement._shares import group_shares, whole_goals
 from holdfast_kvstore.placement._wide.column import Column, exchange_by_chains
 
 _NOT_LACKING_COST = 3
-"""The penalty for a node with enough groups. It is below a new owner's cost in `costs_of_all`."""
+"""The penalty for choosing a node that has enough groups. It is below the cost of a new owner in
+`costs_of_all`, so that avoiding a move matters more."""
 _CROWDED_COST = 20
 """The penalty for a rack or host that has its share of a group's owners. It outweighs any move."""
 
@@ -41,7 +42,7 @@ def widen(domains: Domains, narrow: Int32Array, before: Int32Array | None) -> In
     in_use = 0 if before is None else int((before != HOLE).any(axis=0).sum())
     for place in range(settled, domains.width):
         used = place < in_use
-        # Compute existing columns for the old width, so that widening does not change them.
+        # For an existing column, assume the old table's width, so that widening leaves it as is.
         end = in_use if used else domains.width
         slack = SLACK if used else 0.0
         column = Column.of(domains, place, rows, before, goals[place], shares, slack, end)
@@ -64,7 +65,6 @@ def _keep(column: Column) -> None:
 
 
 def _fill(column: Column) -> None:
-    """Fills the holes, preferring the nodes with the largest deficits."""
     for groups in column.pieces(np.flatnonzero(column.owners == HOLE)):
         column.put(groups, _drawn(column, groups))
 
@@ -87,7 +87,6 @@ def _drawn(column: Column, groups: Int64Array) -> Int32Array:
 
 
 def _balance(column: Column) -> None:
-    """Exchanges owners until every node has about its share, or nothing more can be done."""
     no_slack = np.zeros_like(column.slack)
     for spread in (True, False):
         # Nodes with far too few groups take from all that have too many, and then nodes with far
@@ -100,7 +99,6 @@ def _balance(column: Column) -> None:
 def _exchange(
     column: Column, taker_slack: Int64Array, giver_slack: Int64Array, *, spread: bool
 ) -> None:
-    """Lets underloaded nodes replace overloaded ones directly."""
     for taker in np.flatnonzero(column.spare < -taker_slack).tolist():
         spare = column.spare
         gives = np.where(spare > giver_slack, spare, 0)

@@ -106,7 +106,7 @@ def preload(modules: Iterable[str], environment: Mapping[str, str] = os.environ)
 
 
 def adopt_server(requests: socket.socket, pid: int) -> None:
-    """In a forked process, makes further processes come from the same server."""
+    """Makes a forked process send its own requests to the server that has forked it."""
     global _server
     _server = _Server(requests, pid, _inheritance(os.environ))
 

@@ -35,7 +35,7 @@ class _ForkServer:
         self._channels: dict[int, int] = {}
         self._wakeup = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         signal.set_wakeup_fd(self._wakeup[1])
-        # A signal handler reports exits even during an import, which can take seconds.
+        # Report exits from a signal handler, because an import can block the loop for seconds.
         signal.signal(signal.SIGCHLD, lambda *_: self._report_exits())
 
     def serve(self) -> list[int]:
@@ -83,7 +83,7 @@ class _ForkServer:
 
     def _report_exits(self) -> None:
         for pid in list(self._channels):
-            with suppress(ChildProcessError):  # A nested call of the handler has reported it.
+            with suppress(ChildProcessError):  # A nested call has already reaped this child.
                 ended, status = os.waitpid(pid, os.WNOHANG)
                 if ended:
                     channel = self._channels.pop(pid)

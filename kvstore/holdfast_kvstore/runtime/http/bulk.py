@@ -1,5 +1,5 @@
-"""Sends large pieces from threads. The kernel's copy is most of a download's cost, and on the
-event loop it would confine all downloads to one core."""
+"""Sends large response bodies from worker threads. Most of a download's cost is the kernel's copy
+of the data. If the event loop sent it, all downloads would share one core."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 BULK_BYTES_MIN = 1 << 20
 _WAIT_MS_MAX = 5
-"""If a client reads nothing for this long, the event loop takes over, as it enforces deadlines."""
+"""If a client stalls for this long, the event loop sends the rest, and enforces the deadline."""
 _SENDERS = ThreadPoolExecutor(max(4, os.cpu_count() or 1), "http-send")
 
 

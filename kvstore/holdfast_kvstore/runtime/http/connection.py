@@ -61,7 +61,7 @@ class Connection(asyncio.Protocol):
         self._body_bytes_left = 0
         """The bytes of the body that have yet to arrive. Without a Content-Length, 0 or less."""
         self._is_parser_behind = False
-        """Whether part of the current body has bypassed the parser, which must then be replaced."""
+        """Whether body bytes have bypassed the parser. A new parser must read the next request."""
         self._unsent_bytes = 0
         self._is_paused = self._is_congested = self._is_closed = self._is_stopping = False
 
@@ -121,7 +121,6 @@ class Connection(asyncio.Protocol):
     # ------------------------------------------------------------------------ for the server
 
     def check_deadline(self, now_s: float) -> None:
-        """Closes the connection if the client has kept it waiting for too long."""
         if self._is_closed:
             return
         unsent_bytes = self._transport.get_write_buffer_size()
@@ -151,7 +150,6 @@ class Connection(asyncio.Protocol):
         self._transport.write(data)
 
     async def send(self, data: bytes | memoryview) -> None:
-        """Returns when the data has been sent."""
         transport = self._transport
         is_bulk = len(data) >= BULK_BYTES_MIN and not self.is_tls
         if is_bulk and not transport.is_closing() and not transport.get_write_buffer_size():
@@ -161,7 +159,6 @@ class Connection(asyncio.Protocol):
         await self.drain()
 
     async def drain(self) -> None:
-        """Returns when the queued data has been sent."""
         if self._is_congested:
             await self._wait_until_sent()
 
@@ -172,7 +169,6 @@ class Connection(asyncio.Protocol):
         self.deadline_s = math.inf
 
     async def receive(self) -> None:
-        """Returns when more of a request has arrived."""
         if self._parser is None:
             if self._refusal is not None and not self._exchanges[0].status:
                 await self._exchanges[0].respond(self._refusal)
@@ -210,8 +206,8 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        # Make `drain` wait for an empty buffer, which may refer to the caller's memory. TLS does
-        # not need this, because it copies the data.
+        # The write buffer can refer to the caller's memory, so `drain` must wait until it is empty.
+        # TLS does not need this, because it copies the data.
         if not self.is_tls:
             self._transport.set_write_buffer_limits(0)
 

@@ -55,7 +55,7 @@ class Channel(Protocol):
 
 
 class Exchange:
-    """A request whose head has arrived. Text is the request's bytes, decoded as Latin-1."""
+    """A request whose line and headers have arrived. Its strings are decoded as Latin-1."""
 
     def __init__(
         self, channel: Channel, method: str, target: str, headers: dict[str, str], keep_alive: bool
@@ -141,7 +141,7 @@ class Exchange:
         fields = "".join([f"{name}: {value}\r\n" for name, value in response.headers.items()])
         if not fields.count("\n") == fields.count("\r") == len(response.headers):
             raise ValueError("a response header contains a line break")
-        # Close after an unread body, whose rest would be mistaken for the next request.
+        # Close if the body is unread, because its rest would be parsed as the next request.
         self.keep_alive = self.keep_alive and self.is_complete and not self._awaits_continue
         ending = "\r\n" if self.keep_alive else "Connection: close\r\n\r\n"
         date = _date_line(int(time.time()))
