@@ -33,23 +33,19 @@ impl State {
     }
 
     fn extent_of_donor(&mut self, class_number: u32, put: &Put<'_>) -> Option<(u32, Claim)> {
-        let class = &self.classes[class_number as usize];
-        let (tenant, empty) = (class.tenant, class.extents.is_empty());
+        let tenant = self.classes[class_number as usize].tenant;
         let own_extents = self.tenants.get(tenant).extents;
         if let Some(donor) = self.tenant_above_share(tenant, own_extents) {
             return Some((self.extent_above_share(donor, put)?, Claim::EndsPins));
         }
-        let donor = self.stale_sibling(class_number, empty)?;
-        let unpinned = self.classes[donor as usize].extent_to_give(&self.extents);
-        let relocatable = || {
-            self.relocatable(donor, false)
-                .filter(|_| self.classes[donor as usize].extents.len() > 1)
-        };
-        let extent = if put.stuck {
-            unpinned
-        } else {
-            unpinned.or_else(relocatable)
-        };
+        // Pins or readers can hold every extent of a class. The next class then gives one.
+        let donors = self.stale_siblings(class_number);
+        let extent = donors.into_iter().find_map(|donor| {
+            let class = &mut self.classes[donor as usize];
+            let may_relocate = !put.stuck && class.extents.len() > 1;
+            let unpinned = class.extent_to_give(&self.extents);
+            unpinned.or_else(|| may_relocate.then(|| self.relocatable(donor, false))?)
+        });
         Some((extent?, Claim::Yields))
     }
 
@@ -156,7 +152,8 @@ impl State {
     /// of the least recently used class, and otherwise takes the one with the fewest timed pins. If
     /// pinned extents were exempt, one pin in each extent would lock out every other tenant.
     fn extent_above_share(&mut self, donor: u32, put: &Put<'_>) -> Option<u32> {
-        let (_, stalest) = self.stalest_class(donor, None)?;
+        let classes = self.classes_with_extents(donor).into_iter();
+        let stalest = classes.max_by_key(|&number| self.staleness(number))?;
         let given = self.classes[stalest as usize].extent_to_give(&self.extents);
         if given.is_some() || put.stuck {
             return given;
@@ -189,26 +186,18 @@ impl State {
             .map(|(other, _)| other)
     }
 
-    /// Returns another class of the same tenant whose blocks are clearly older than this one's.
-    fn stale_sibling(&mut self, class: u32, empty: bool) -> Option<u32> {
+    /// Returns the tenant's other classes whose blocks are clearly older than this one's, with the
+    /// least recently used one first. If this class has no extent, returns all of them.
+    fn stale_siblings(&mut self, class: u32) -> Vec<u32> {
         let tenant = self.classes[class as usize].tenant;
-        let (staleness, donor) = self.stalest_class(tenant, Some(class))?;
-        if empty {
-            return Some(donor);
+        // Staleness is sampled once for each class, because a second sample could differ a lot.
+        let classes = self.classes_with_extents(tenant).into_iter();
+        let mut found: Vec<_> = classes.map(|it| (self.staleness(it), it)).collect();
+        if let Some(&(own, _)) = found.iter().find(|it| it.1 == class) {
+            found.retain(|&(staleness, _)| staleness > own + own / 8);
         }
-        let own = self.staleness(class);
-        (staleness > own + own / 8).then_some(donor)
-    }
-
-    /// Returns the staleness and number of the tenant's least recently used class. The caller
-    /// should reuse this staleness: it comes from a sample, so a second estimate could differ a
-    /// lot.
-    fn stalest_class(&mut self, tenant: u32, except: Option<u32>) -> Option<(u64, u32)> {
-        self.classes_with_extents(tenant)
-            .into_iter()
-            .filter(|&number| Some(number) != except)
-            .map(|number| (self.staleness(number), number))
-            .max()
+        found.sort_unstable();
+        found.into_iter().rev().map(|it| it.1).collect()
     }
 
     /// Returns the tenant's classes that have blocks, with the least recently used one last.

@@ -253,3 +253,20 @@ fn every_put_succeeds_in_random_mixes_of_sizes_pins_and_deletes() {
         println!("{:?}", run_mix(seed, 1 + seed, 20));
     }
 }
+
+#[test]
+fn a_pin_in_the_least_recently_used_size_does_not_keep_a_new_size_small() {
+    let engine = engine(16);
+    let (retained, old) = (space(1, 8 << 10), space(2, 32 << 10));
+    assert!(put(&engine, &retained, id(0), 0, 0) && pin(&engine, &retained, 0));
+    for number in 0..1024 {
+        assert!(put(&engine, &old, id(number), number, 0));
+    }
+    let new = space(3, 256 << 10);
+    for number in 0..32 {
+        assert!(put(&engine, &new, id(number), number, 0));
+    }
+    assert_eq!(count(&engine, &new, 0..32, 0), 32);
+    assert!(is_intact(&engine, &retained, 0));
+    engine.verify();
+}
