@@ -98,8 +98,11 @@ class Redirects:
         return self._first_possible(holders, iter(rows))
 
     def around_full_nodes(self, group: int, step: list[int]) -> list[int]:
-        """Returns the owners for a group that is not moving: as close to `step` as is possible
-        without giving a full node more to store. Lost owners and holes are always replaced."""
+        """Returns the owners to which a group should start to move. `step` has the planned ones.
+
+        The result follows that plan, except where a full node would get more to store. Lost owners
+        are always replaced, and empty places are always filled.
+        """
         old = self._map.owners[group].tolist()
         if not self._promotes_full(old, step):
             return step

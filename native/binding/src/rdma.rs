@@ -76,31 +76,18 @@ impl RdmaLink {
     }
 
     fn opened(&self, py: Python<'_>, pair: u64, domain: u64, own: EndpointTuple) -> PyResult<()> {
-        let (
-            queue_pair,
-            first_packet,
-            gid,
-            lid,
-            mtu,
-            reads_max,
-            messages,
-            message_bytes,
-            ack_timeout,
-            traffic_class,
-            service_level,
-        ) = own;
         let own = Endpoint {
-            queue_pair,
-            first_packet,
-            gid,
-            lid,
-            mtu,
-            reads_max,
-            messages,
-            message_bytes,
-            ack_timeout,
-            traffic_class,
-            service_level,
+            queue_pair: own.0,
+            first_packet: own.1,
+            gid: own.2,
+            lid: own.3,
+            mtu: own.4,
+            reads_max: own.5,
+            messages: own.6,
+            message_bytes: own.7,
+            ack_timeout: own.8,
+            traffic_class: own.9,
+            service_level: own.10,
         };
         let client = self.client.get().native();
         py.detach(|| client.rdma_opened(pair, domain, &own))

@@ -153,7 +153,7 @@ class LockSession(Closing):
                     return
 
     def _end_if_idle(self) -> bool:
-        """Ends the session in the cluster if it is not needed, and returns whether it did."""
+        """Returns whether the session was ended for being idle. Only a subclass ever does that."""
         return False
 
 

@@ -173,7 +173,7 @@ class AdminAuditService(_Queries, stubs.AdminAuditServicer):
 
 
 class MemberAuditService(stubs.MemberAuditServicer):
-    """The leader stores the refusals that followers have counted."""
+    """The leader's service to which followers send the audit records of calls that they refused."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member

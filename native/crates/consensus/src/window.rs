@@ -152,10 +152,6 @@ impl LogWindow {
         self.provided = Some(snapshot);
     }
 
-    pub(crate) fn withdraw(&mut self) {
-        self.provided = None;
-    }
-
     pub(crate) fn wants_snapshots(&self) -> bool {
         !self.wanted.borrow().is_empty()
     }

@@ -64,18 +64,6 @@ impl Core {
         })
     }
 
-    /// Withdraws the offered snapshot, for when the host no longer has its data. If a lagging
-    /// member needs a snapshot after that, the core asks the host for a new one.
-    ///
-    /// # Errors
-    /// Returns [`CoreError::OutOfOrder`] or [`CoreError::Stopped`].
-    pub fn withdraw_snapshot(&mut self) -> Result<(), CoreError> {
-        self.input(|core| {
-            core.node.mut_store().withdraw();
-            Ok(())
-        })
-    }
-
     /// Discards the entries up to and including `index`. The state machine must be synced up to
     /// that index. Members that still need the entries get a snapshot. Repeating a compaction
     /// changes nothing.

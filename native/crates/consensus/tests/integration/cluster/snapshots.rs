@@ -123,7 +123,6 @@ fn snapshots_outside_the_useful_range_are_refused() {
         .expect("the compaction point itself");
     core.provide_snapshot(applied, Vec::new())
         .expect("the applied index");
-    core.withdraw_snapshot().expect("withdrawn");
 }
 
 #[test]
