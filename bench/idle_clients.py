@@ -13,7 +13,7 @@ from bench.cpu import resident_kib
 from bench.figure import Bound, Figure
 from bench.pairs import SAMPLE_S, Pairs, Sample
 from bench.raw_peer import SEED
-from holdfast_datanode.host.machine_limits import raise_descriptor_limit
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from tests.support.client.idle_clients import CONNECTIONS_PER_CLIENT, idle_clients
 
 CLIENTS = 5_000

@@ -26,12 +26,7 @@ from holdfast_datanode.cluster.old_image import OldImage
 from holdfast_datanode.cluster.trust import SyncState, Trust
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import MIB, DataNodeConfig
-from holdfast_datanode.host.machine_limits import (
-    check_memory,
-    log_rdma_ports,
-    raise_descriptor_limit,
-    serving_limits,
-)
+from holdfast_datanode.host.machine_limits import check_memory, log_rdma_ports, serving_limits
 from holdfast_datanode.host.readiness import announce, announce_stop, reserve_address, taking_long
 from holdfast_datanode.identity import DataDirectory, Identity, identity_on_flash
 from holdfast_datanode.metrics import DataNodeCollector
@@ -52,6 +47,7 @@ from holdfast_datanode.workers.flash_mark import FlashMarkWorker
 from holdfast_datanode.workers.lag import LagFile
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from holdfast_kvstore.runtime.jobs import Job, Jobs, JobStatus
 from holdfast_kvstore.runtime.memory_room import room_for_memory
 from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Self
 
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, VersionSkew
+from holdfast_kvstore.runtime.files import replace_file, sync
 from holdfast_native import flash_owner
 
 _FORM_VERSION = 1
@@ -41,17 +42,8 @@ def identity_on_flash(path: Path | None) -> Identity | None:
 
 def write_durably(path: Path, data: bytes) -> None:
     """Replaces a file in one step; once this returns the new content survives a power cut."""
-    beside = path.with_name(path.name + ".new")
-    with beside.open("wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    beside.replace(path)
-    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+    replace_file(path, path.with_name(path.name + ".new"), data)
+    sync(path.parent)
 
 
 class DataDirectory:

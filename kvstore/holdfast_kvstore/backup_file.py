@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument, VersionSkew
+from holdfast_kvstore.runtime.files import sync
 from holdfast_proto.recovery_pb2 import BackupManifest
 
 _MAGIC = b"HOLDFAST BACKUP\n"
@@ -42,11 +43,7 @@ def created(path: Path, scratch: Path) -> Iterator[BinaryIO]:
         Path(partial).rename(path)
     finally:
         Path(partial).unlink(missing_ok=True)
-    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+    sync(path.parent)
 
 
 def verify(file: BinaryIO, path: Path) -> BackupManifest:

@@ -10,6 +10,7 @@ from pathlib import Path
 import structlog
 
 from holdfast_kvstore.errors import ConfigInvalid
+from holdfast_kvstore.runtime.files import replace_file, sync
 from holdfast_kvstore.security.secret import UPGRADE_GUIDE, Secret
 
 _LOG = structlog.get_logger("identity")
@@ -65,17 +66,8 @@ def store_wrapped_key(folder: Path, member_id: int, wrapped: bytes) -> None:
 
 
 def _write(path: Path, content: dict[str, object]) -> None:
-    partial = path.with_suffix(".partial")
-    with partial.open("w") as file:
-        json.dump(content, file)
-        file.flush()
-        os.fsync(file.fileno())
-    partial.rename(path)
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+    replace_file(path, path.with_suffix(".partial"), json.dumps(content).encode())
+    sync(path.parent)
 
 
 def _read(path: Path, member_id: int) -> dict[str, object]:

@@ -8,7 +8,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_datanode.host.machine_limits import raise_descriptor_limit
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from tests.support.client.blocks import check_blocks, keys, put_blocks
 from tests.support.client.command_runner import run_with
 from tests.support.client.idle_clients import idle_clients

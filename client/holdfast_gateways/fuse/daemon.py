@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
-import resource
 import select
 import signal
 import time
@@ -34,6 +33,7 @@ from holdfast_gateways.fuse.memory import Budget, evict_inodes
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.requests import READERS
 from holdfast_gateways.runtime.metrics import GatewayMetrics
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_native import FuseSession
 from holdfast_proto import handover_pb2 as pb
@@ -57,8 +57,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
     """
     configure_logging()
     # Raise the limit on descriptors, because each open file that is unlinked may need one.
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_descriptor_limit()
     mount, terms = _open(volume, config)
     metrics = GatewayMetrics("mount", config.metrics)
     file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)

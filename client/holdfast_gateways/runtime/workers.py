@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import gc
 import os
-import resource
 import signal
 import socket
 import time
@@ -24,6 +23,7 @@ import structlog
 from holdfast.errors import Unavailable
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.worker import STOP_SIGNALS, Create, Worker
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.settings.addresses import split_address
 
@@ -48,8 +48,7 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
         ready_path: A file to which the process id is written once all workers serve.
     """
     configure_logging()
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_descriptor_limit()  # The soft limit is often 1,024.
     # Collect rarely: modules are never garbage, and reference counting frees most objects.
     gc.freeze()
     gc.set_threshold(_GC_ALLOCATIONS)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import resource
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -45,13 +44,6 @@ class ServingLimits:
     reactors: int
     connections_max: int
     rdma_pairs_max: int
-
-
-def raise_descriptor_limit() -> int:
-    """Lets this process open as many files as its hard limit allows, and returns that limit."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return hard
 
 
 def serving_limits(

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import structlog
 
+from holdfast_kvstore.runtime.files import replace_file, sync
 from holdfast_metanode.identity import IDENTITY_FILE
 from holdfast_metanode.raft.guard import PeerRecord
-from holdfast_metanode.store.copies import sync
 
 _LOG = structlog.get_logger("repair")
 _PARTS = ("state", "raft")
@@ -51,10 +51,7 @@ def encode_record(record: PeerRecord) -> str:
 
 def store_record(data: Path, text: str) -> None:
     """Replaces the stored record. Raises OSError."""
-    partial = data / f"{_RECORD}.partial"
-    partial.write_text(text)
-    sync(partial)
-    partial.replace(data / _RECORD)
+    replace_file(data / _RECORD, data / f"{_RECORD}.partial", text.encode())
 
 
 def note_outdated(data: Path) -> None:

@@ -18,6 +18,7 @@ import grpc
 import structlog
 
 from holdfast_kvstore.errors import Corrupt, HoldfastError, Unavailable
+from holdfast_kvstore.runtime.files import replace_file, sync
 from holdfast_kvstore.runtime.jobs import FatalJobError
 from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.config import MetanodeConfig
@@ -26,7 +27,6 @@ from holdfast_metanode.raft.channels import Channels, error_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store import LmdbStore, Reader
-from holdfast_metanode.store.copies import sync
 from holdfast_metanode.store.interface import read_applied
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -58,10 +58,7 @@ def note_peers(data: Path, cluster_id: bytes, addresses: Iterable[str]) -> None:
     path, text = data / "state" / _PEERS, "\n".join([cluster_id.hex(), *addresses])
     with suppress(OSError):  # A repair can still use the configured addresses.
         if not path.exists() or path.read_bytes() != text.encode():
-            partial = path.with_suffix(".next")
-            partial.write_text(text)
-            sync(partial)
-            partial.replace(path)
+            replace_file(path, path.with_suffix(".next"), text.encode())
 
 
 def note_diverged(data: Path) -> None:

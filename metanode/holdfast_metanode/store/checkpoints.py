@@ -14,7 +14,8 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from holdfast_kvstore.errors import Corrupt, NotFound, Unavailable
-from holdfast_metanode.store.copies import Form, describe, sha256_of, sync
+from holdfast_kvstore.runtime.files import sync
+from holdfast_metanode.store.copies import Form, describe, sha256_of
 from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint
 from holdfast_metanode.store.rows import DamageError
 

@@ -128,12 +128,3 @@ def describe(folder: Path, secret: bytes, sha256: bytes) -> tuple[Checkpoint, Fo
     applied = records.AppliedRecord.FromString(row)
     length_bytes = (folder / EXPORTED).stat().st_size
     return Checkpoint(applied.index, applied.term, length_bytes, sha256, secret), form
-
-
-def sync(path: Path) -> None:
-    """Makes a file, or the names in a folder, survive a loss of power."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

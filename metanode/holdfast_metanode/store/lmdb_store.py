@@ -20,16 +20,10 @@ import lmdb
 
 import holdfast_native
 from holdfast_kvstore.errors import Closed, Corrupt, HoldfastError, NotFound
+from holdfast_kvstore.runtime.files import sync
 from holdfast_metanode.store import rows
 from holdfast_metanode.store.checkpoints import Checkpoints, is_sealed, seal
-from holdfast_metanode.store.copies import (
-    ConfinedDamageError,
-    Copies,
-    Form,
-    describe,
-    sha256_of,
-    sync,
-)
+from holdfast_metanode.store.copies import ConfinedDamageError, Copies, Form, describe, sha256_of
 from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Reader, Transaction
 from holdfast_metanode.store.rows import DamageError
 from holdfast_metanode.store.view import View

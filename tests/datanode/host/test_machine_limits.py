@@ -9,10 +9,10 @@ from holdfast_datanode.config import DataNodeConfig, RdmaConfig, ServingConfig
 from holdfast_datanode.host.machine_limits import (
     ServingLimits,
     check_memory,
-    raise_descriptor_limit,
     serving_limits,
 )
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 
 
 def config_of(arena_mib: int, extent_mib: int = 16, connections: int | None = 16) -> DataNodeConfig:

@@ -21,6 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Thread
 
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from holdfast_kvstore.runtime.forking.client import Task, adopt_server
 
 _REQUEST_BYTES_MAX = 64 << 10
@@ -141,8 +142,7 @@ def main() -> None:
     # Collections would take a third of the import time, and modules are never garbage.
     gc.disable()
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # The caller's thread may block SIGCHLD.
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_descriptor_limit()
     os.chdir("/")  # The caller's directory may be a mount, which the server would keep busy.
     _run_task(_ForkServer().serve())
 
