@@ -109,14 +109,12 @@ class Membership:
         directory: DataDirectory,
         deadline_ms: int,
         on_fatal: Callable[[HoldfastError], None],
-        monotonic_s: Callable[[], float] = time.monotonic,
         on_flash: Identity | None = None,
     ) -> None:
         self._metadata = metadata
         self._directory = directory
         self._deadline_ms = deadline_ms
         self._on_fatal = on_fatal
-        self._monotonic_s = monotonic_s
         self._stored, self._on_flash = directory.load_identity(), on_flash
         if self._stored and on_flash and self._stored != on_flash:
             raise _foreign_flash(self._stored, on_flash)
@@ -136,7 +134,7 @@ class Membership:
         self.heartbeats_failed = 0
         """The number of heartbeats since the start that no metadata node accepted."""
         self._traffic = TrafficMeter()
-        self._cache = CacheUpdates(monotonic_s())
+        self._cache = CacheUpdates(time.monotonic())
         self._epoch_told = 0
         self._usage_skips = 0
         """The number of upcoming heartbeats that may omit the usage of tenants and spaces."""
@@ -154,14 +152,14 @@ class Membership:
         `cancelled` is set.
         """
         ended = cancelled or self._stopping
-        ends_at_s = self._monotonic_s() + deadline_ms / 1000
+        ends_at_s = time.monotonic() + deadline_ms / 1000
         while True:
             try:
                 return self._join_once(description, deadline_ms, ended)
             except HoldfastError as error:
                 if not self._report_if_restored(error, None):
                     raise
-                if ended.wait(_REPORT_AGAIN_S) or self._monotonic_s() >= ends_at_s:
+                if ended.wait(_REPORT_AGAIN_S) or time.monotonic() >= ends_at_s:
                     raise Unavailable(error.message) from None
 
     def _report_if_restored(self, error: HoldfastError, known: NodeKnowledge | None) -> bool:
@@ -311,17 +309,17 @@ class Membership:
         before_return: Callable[[], None],
         restored: bool,
     ) -> None:
-        due_s = self._monotonic_s()
+        due_s = time.monotonic()
         heard_s = -math.inf if restored else due_s
         while True:
             self._beat.clear()
             if self._stopping.is_set():
                 return
             try:
-                if self._monotonic_s() - heard_s > _SILENT_INTERVALS * self._interval_s:
+                if time.monotonic() - heard_s > _SILENT_INTERVALS * self._interval_s:
                     before_return()
                 self._send_heartbeat(view, stats())
-                heard_s = self._monotonic_s()
+                heard_s = time.monotonic()
             except HoldfastError as error:
                 self.heartbeats_failed += 1
                 if isinstance(error, _FATAL):
@@ -330,9 +328,9 @@ class Membership:
                 self._report_if_restored(error, view.knowledge)
                 _log.warning("heartbeat failed", error=error.message)
             # After a pause of the process, skip the missed heartbeats instead of sending a burst.
-            due_s = max(due_s + self._interval_s, self._monotonic_s())
-            if self._beat.wait(max(0.0, due_s - self._monotonic_s())):
-                due_s = self._monotonic_s()
+            due_s = max(due_s + self._interval_s, time.monotonic())
+            if self._beat.wait(max(0.0, due_s - time.monotonic())):
+                due_s = time.monotonic()
 
     def _tell_epoch(self, view: View) -> None:
         """Triggers a heartbeat if the epoch has changed. That speeds up the start of a cluster,
@@ -356,7 +354,7 @@ class Membership:
             rows = len(load["tenants"]) + len(load["spaces"])
             self._usage_skips = rows // USAGE_ROWS_PER_HEARTBEAT
         view.shares.forget_deleted(stats.get("tenant_traffic", ()))
-        sent_s = self._monotonic_s()
+        sent_s = time.monotonic()
         load["traffic"], load["tenant_traffic"] = self._traffic.measure(stats, sent_s)
         reply = self._metadata.heartbeat(
             meta_pb2.HeartbeatRequest(
@@ -405,7 +403,7 @@ class Membership:
 
     def _check_watch(self, view: View, newest_epoch: int) -> None:
         """Restarts a watch that lags, because its metadata node may be cut off or stopped."""
-        now_s = self._monotonic_s()
+        now_s = time.monotonic()
         if view.epoch >= newest_epoch:
             self._behind_since_s = None
         elif self._behind_since_s is None:

@@ -159,19 +159,14 @@ class PeerTickets:
     It is used by one thread.
     """
 
-    def __init__(
-        self,
-        fetch: Callable[[], meta_pb2.Ticket],
-        monotonic_s: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, fetch: Callable[[], meta_pb2.Ticket]) -> None:
         self._fetch = fetch
-        self._monotonic_s = monotonic_s
         self._ticket = b""
         self._renew_at_s = 0.0
 
     def current(self) -> bytes:
         """Returns a ticket with at least half of its lifetime left. Raises HoldfastError."""
-        now_s = self._monotonic_s()
+        now_s = time.monotonic()
         if not self._ticket or now_s >= self._renew_at_s:
             fetched = self._fetch()
             self._ticket = fetched.bytes

@@ -94,7 +94,6 @@ class RepairWorker(Job):
         missed: MissedWrites,
         *,
         on_damage: Callable[[], None],
-        monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         super().__init__()
         self._node = node
@@ -107,7 +106,6 @@ class RepairWorker(Job):
         self._surveyed_for = missed.counted
         """The count of missed writes when the last survey of all groups began."""
         self._on_damage = on_damage
-        self._monotonic_s = monotonic_s
         self._map: ClusterMap | None = None
         self._owned = self._suspect = self._incomplete = np.zeros(0, dtype=np.bool_)
         self.complete: npt.NDArray[np.int64] = np.zeros(0, dtype=np.int64)
@@ -128,7 +126,7 @@ class RepairWorker(Job):
         if round_ is not None and round_.survey is not None:
             self._survey(round_, round_.survey)
             return 0
-        map_, now_s = self._view.map, self._monotonic_s()
+        map_, now_s = self._view.map, time.monotonic()
         if map_ is None or map_.epoch != self._view.epoch:
             return _TICK_S
         self._note_news(map_, now_s)
@@ -191,7 +189,7 @@ class RepairWorker(Job):
         self._progress["leftovers_dropped"] += dropped
         if not has_ended:
             return
-        now_s = self._monotonic_s()
+        now_s = time.monotonic()
         # Do not pause after a survey that waited for an unresponsive node: waiting is no load.
         self._rested_s = now_s + (0 if unheard else _REST_SHARE * (now_s - round_.since_s))
         round_.survey, round_.since_s = None, now_s
@@ -230,7 +228,7 @@ class RepairWorker(Job):
         self.complete[groups] = np.maximum(self.complete[groups], round_.epoch)
 
     def _end(self, round_: _Round) -> None:
-        self._round, now_s = None, self._monotonic_s()
+        self._round, now_s = None, time.monotonic()
         if round_.rebuilt:
             _log.info("durable chunks rebuilt", chunks=round_.rebuilt)
         if self._incomplete.any():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -35,15 +35,7 @@ class ScrubWorker(Job):
 
     name = "scrub"
 
-    def __init__(
-        self,
-        node: Scrubbing,
-        within_s: int,
-        mib_per_s: int,
-        stamp: Path,
-        *,
-        monotonic_s: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, node: Scrubbing, within_s: int, mib_per_s: int, stamp: Path) -> None:
         """The mtime of the file `stamp` is when the last pass ended. After a restart, the current
         pass starts over, but runs faster so that it still ends on schedule."""
         super().__init__()
@@ -52,12 +44,11 @@ class ScrubWorker(Job):
         self._stamp = stamp
         self._first_pass_s = max(self._pass_s - self._since_last_pass_s(), _OVERDUE_PASS_S)
         self._bytes_per_s_max = mib_per_s << 20
-        self._monotonic_s = monotonic_s
         self._cursor = 0
         self._progress = dict.fromkeys(
             ("passes", "blocks_read", "bytes_read", "blocks_corrupt", "last_pass_s"), 0
         )
-        self._began_s = monotonic_s()
+        self._began_s = time.monotonic()
         self._is_damage_reported = self._is_urgent = False
 
     def hurry(self) -> None:
@@ -79,8 +70,8 @@ class ScrubWorker(Job):
             self._is_urgent = False
             self._progress["passes"] += 1
             self._touch()
-            self._progress["last_pass_s"] = int(self._monotonic_s() - self._began_s)
-            self._began_s = self._monotonic_s()
+            self._progress["last_pass_s"] = int(time.monotonic() - self._began_s)
+            self._began_s = time.monotonic()
         if self._is_urgent:
             return nbytes / self._bytes_per_s_max
         if not nbytes:
