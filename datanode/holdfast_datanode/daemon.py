@@ -16,7 +16,7 @@ from typing import Any
 
 import structlog
 
-from holdfast_datanode.cluster.catch_up import CatchUp
+from holdfast_datanode.cluster.catch_up import catch_up
 from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
 from holdfast_datanode.cluster.membership import Description, Membership
@@ -202,14 +202,14 @@ class DataNode:
         parts.callback(membership.leave, _LEAVE_MS)
         parts.callback(trust.end_lease)
         parts.callback(membership.stop, _THREAD_STOP_S)
-        catch_up, old_image = CatchUp(node, view, membership.peer_ticket), None
+        old_image = None
         if is_old_image and not flash.accept_old_image:
             old_image = OldImage(node, view, membership.peer_ticket, joined)
 
         def before_return() -> None:
             if old_image is not None:
                 old_image.settle()
-            catch_up()
+            catch_up(node, view, membership.peer_ticket)
 
         def load() -> dict[str, Any]:
             found = load_of(node.stats(), durable_only=flash.durable_only)

@@ -35,7 +35,7 @@ from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.cluster.clock_watch import ClockWatch
 from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext, tenant_share_bytes
-from holdfast_metanode.cluster.demand_exchange import DemandExchange
+from holdfast_metanode.cluster.demand_exchange import exchange_demand
 from holdfast_metanode.cluster.enrollment import Enrollment, configured_peers
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.flash_marks import log_flash_marks
@@ -265,7 +265,7 @@ class Metanode:
         self._spawn(record_history(member))
         self._spawn(self._key_uses.run(member, self._channels))
         self._spawn(Registrar(join_client, member, self.address).run())
-        self._spawn(DemandExchange(member, self._channels).run())
+        self._spawn(exchange_demand(member, self._channels))
         self._spawn(Comparison(member, self._channels, self._repaired).run())
         if self._store.damage:
             report_damage(member, self._store.damage)
@@ -305,9 +305,7 @@ class Metanode:
         listen = self._config.metrics.listen
         if listen is None:
             return None
-        collector = MemberCollector(
-            member, lambda: self._store.used_bytes, self._tls, self._requests, counts
-        )
+        collector = MemberCollector(member, self._tls, self._requests, counts)
         return MetricsServer(listen, collector, token=self._config.metrics.token)
 
     def _spawn(self, coroutine: Any) -> None:

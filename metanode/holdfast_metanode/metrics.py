@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from prometheus_client.metrics_core import Metric as Family
@@ -119,7 +119,6 @@ class MemberCollector(Collector):
     def __init__(
         self,
         member: MemberContext,
-        state_bytes: Callable[[], int],
         tls: Reloading[TlsFiles] | None,
         requests: RequestMetrics,
         garbage: Mapping[str, int],
@@ -128,7 +127,6 @@ class MemberCollector(Collector):
         self._requests = requests
         self._garbage = garbage
         self._survivals = Survivals()
-        self._state_bytes = state_bytes
         self._tls = tls
 
     def collect(self) -> Iterable[Family]:
@@ -161,7 +159,7 @@ class MemberCollector(Collector):
                 (str(peer.id),): max(0, commit - peer.match_index) for peer in peers
             },
             "disk_free_bytes": disk.f_bavail * disk.f_frsize,
-            "state_bytes": self._state_bytes(),
+            "state_bytes": member.store.used_bytes,
             "state_bytes_max": member.config.raft.state_bytes_max,
             "data_nodes": {(state.name.lower(),): states[state] for state in NodeState},
         }

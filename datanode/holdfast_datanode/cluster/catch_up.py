@@ -22,57 +22,49 @@ _DEADLINE_S = 1.0
 _PEER_DEADLINE_MS = 250
 
 
-class CatchUp:
+def catch_up(node: NativeNode, view: View, fetch_ticket: Callable[[], meta_pb2.Ticket]) -> None:
     """Asks the other owners of this node's groups for the deletes that this node has missed.
 
     Deletes that are not fetched in time are applied later by background repair. Until then, a
     client can still read a deleted cache block here. It cannot read a deleted durable block,
     because it compares the owners' stamps.
+
+    Raises Unavailable if there is no map or no metadata node yet, in which case the cluster does
+    not consider this node up.
     """
-
-    def __init__(
-        self, node: NativeNode, view: View, fetch_ticket: Callable[[], meta_pb2.Ticket]
-    ) -> None:
-        self._node = node
-        self._view = view
-        self._fetch_ticket = fetch_ticket
-
-    def __call__(self) -> None:
-        """Runs the catch-up. Raises Unavailable if there is no map or no metadata node yet, in
-        which case the cluster does not consider this node up."""
-        map_ = self._view.map
-        if map_ is None or self._view.assignment is None:
-            raise Unavailable("the cluster map has not been received yet")
-        try:
-            ticket = self._fetch_ticket().bytes
-        except Unavailable:
-            raise
-        except HoldfastError as error:
-            _log.warning("failed to catch up on missed deletes", error=error.message)
+    map_ = view.map
+    if map_ is None or view.assignment is None:
+        raise Unavailable("the cluster map has not been received yet")
+    try:
+        ticket = fetch_ticket().bytes
+    except Unavailable:
+        raise
+    except HoldfastError as error:
+        _log.warning("failed to catch up on missed deletes", error=error.message)
+        return
+    if view.durable:
+        groups = owned_groups(map_, view.node)
+        survey = durable_survey(node, view, map_, groups, 0, _PEER_DEADLINE_MS)
+        if dropped := survey.catch_up(ticket, int(_DEADLINE_S * 1000)):
+            _log.info(
+                "dropped durable blocks that were deleted while this node was away",
+                blocks=dropped,
+            )
+    ends_at_s = time.monotonic() + _DEADLINE_S
+    for peer in co_owners(map_, view.node):
+        if time.monotonic() >= ends_at_s:
             return
-        if self._view.durable:
-            groups = owned_groups(map_, self._view.node)
-            survey = durable_survey(self._node, self._view, map_, groups, 0, _PEER_DEADLINE_MS)
-            if dropped := survey.catch_up(ticket, int(_DEADLINE_S * 1000)):
-                _log.info(
-                    "dropped durable blocks that were deleted while this node was away",
-                    blocks=dropped,
-                )
-        ends_at_s = time.monotonic() + _DEADLINE_S
-        for peer in co_owners(map_, self._view.node):
-            if time.monotonic() >= ends_at_s:
-                return
-            try:
-                dropped = self._node.catch_up(peer.tcp_address, peer.id, ticket, _PEER_DEADLINE_MS)
-            except NativeError as error:
-                _log.warning("failed to catch up on missed deletes", peer=peer.id, error=str(error))
-                continue
-            if dropped:
-                _log.info(
-                    "dropped cache blocks that were deleted while this node was away",
-                    peer=peer.id,
-                    blocks=dropped,
-                )
+        try:
+            dropped = node.catch_up(peer.tcp_address, peer.id, ticket, _PEER_DEADLINE_MS)
+        except NativeError as error:
+            _log.warning("failed to catch up on missed deletes", peer=peer.id, error=str(error))
+            continue
+        if dropped:
+            _log.info(
+                "dropped cache blocks that were deleted while this node was away",
+                peer=peer.id,
+                blocks=dropped,
+            )
 
 
 def co_owners(map_: ClusterMap, node_id: int) -> list[Node]:

@@ -98,13 +98,13 @@ def set_object(editor: Editor, key: bytes, file: ns.Inode, replaced: Node | None
     return _set_content(editor, Node(key, number, editor.tree.inode(number)), file, implicit=False)
 
 
-def remove_object(editor: Editor, node: Node, *, keep_parent: bool = False) -> None:
+def remove_object(editor: Editor, node: Node) -> None:
     """Removes an object and its usage. A directory with entries stays, as an implicit one."""
     editor.count(-bytes_freed(node.inode), -(not node.inode.implicit))
     if node.inode.kind == DIRECTORY and node.inode.size:
         _set_content(editor, node, new_inode(FILE, 0), implicit=True)
     else:
-        editor.detach(node.path, keep_parent=keep_parent)
+        editor.detach(node.path)
         editor.unlink(node.number, node.inode)
 
 

@@ -90,8 +90,3 @@ def attach_act(command: records.Command) -> None:
         command.audit.CopyFrom(call.record())
         command.audit.detail = f"{cleaned(call.note)} {command.audit.detail}".strip()
         call.is_in_command = True
-
-
-def omit_act() -> None:
-    """Suppresses the audit record of the current call, which found nothing to change."""
-    CALL.get().act = None

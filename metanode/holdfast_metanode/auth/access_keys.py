@@ -26,13 +26,6 @@ _DESCRIPTION_CHARACTERS_MAX = 256
 _LIFETIME_MS_MAX = 100 * 365 * 86_400_000
 
 
-def new_access_key(
-    secret: Secret, tenant_number: int, request: ns.AccessKeyRequest, now_ms: int
-) -> records.AccessKeyRecord:
-    """Returns the record of a new key. Raises InvalidArgument."""
-    return record_of(secret, tenant_number, new_key_info(request, now_ms))
-
-
 def new_key_info(request: ns.AccessKeyRequest, now_ms: int) -> ns.AccessKeyInfo:
     """Returns the id and the rules of a new key or role. Raises InvalidArgument."""
     if len(request.description) > _DESCRIPTION_CHARACTERS_MAX:

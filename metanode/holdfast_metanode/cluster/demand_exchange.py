@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.qos.scheduler import EXCHANGE_INTERVAL_S
 from holdfast_metanode.raft.channels import Channels
@@ -17,30 +19,20 @@ def sum_demand(member: MemberContext, report: meta.DemandReport) -> meta.DemandT
     return scheduler.demands.exchange(report.id, report.tenants, scheduler.members, now_ms)
 
 
-class DemandExchange:
-    """Sends the leader this member's demand for each rate-limited tenant. While there is no leader,
-    the member keeps its current share of each tenant's rate."""
+async def exchange_demand(member: MemberContext, channels: Channels) -> None:
+    """Sends the leader this member's demand for each rate-limited tenant, until it is cancelled.
+    While there is no leader, the member keeps its current share of each tenant's rate."""
+    step = partial(_exchange, member, channels)
+    await member.jobs.repeat("exchange_demand", step, EXCHANGE_INTERVAL_S)
 
-    def __init__(self, member: MemberContext, channels: Channels) -> None:
-        self._member = member
-        self._channels = channels
 
-    async def run(self) -> None:
-        await self._member.jobs.repeat("exchange_demand", self._step, EXCHANGE_INTERVAL_S)
-
-    async def _step(self) -> None:
-        member = self._member
-        member.scheduler.members = max(1, len(member.peer_addresses.addresses()))
-        if demands := member.scheduler.take_demands():
-            report = meta.DemandReport(id=member.config.member.id, tenants=demands)
-            if (totals := await self._exchange(report)) is not None:
-                member.scheduler.apply_totals(demands, totals)
-
-    async def _exchange(self, report: meta.DemandReport) -> meta.DemandTotals | None:
-        if self._member.host.role_status.leads:
-            return sum_demand(self._member, report)
-        if (leader := self._member.leader_address()) is None:
-            return None
-        return await self._channels.call(
-            leader, _METHOD, report, meta.DemandTotals, _CALL_DEADLINE_S
-        )
+async def _exchange(member: MemberContext, channels: Channels) -> None:
+    member.scheduler.members = max(1, len(member.peer_addresses.addresses()))
+    if not (demands := member.scheduler.take_demands()):
+        return
+    report = meta.DemandReport(id=member.config.member.id, tenants=demands)
+    if member.leads():
+        member.scheduler.apply_totals(demands, sum_demand(member, report))
+    elif (leader := member.leader_address()) is not None:
+        totals = await channels.call(leader, _METHOD, report, meta.DemandTotals, _CALL_DEADLINE_S)
+        member.scheduler.apply_totals(demands, totals)

@@ -49,12 +49,8 @@ class FailureDetector:
         self._resumed_ms = 0
         self._not_serving: set[int] = set()
         self._many_silent_ms = 0
-        self._spared: tuple[int, ...] = ()
-
-    @property
-    def spared(self) -> tuple[int, ...]:
+        self.spared: tuple[int, ...] = ()
         """The nodes that would be marked out, if most nodes were not missing heartbeats."""
-        return self._spared
 
     def start(self, now_ms: int) -> None:
         """Begins a term as the leader, which gives every node a new grace period."""
@@ -127,10 +123,10 @@ class FailureDetector:
         silent_ms = {node.id: self._silent_ms(node, now_ms) for node in cluster_map.nodes}
         present = [node for node in cluster_map.nodes if node.state is not NodeState.OUT]
         silent = [node for node in present if silent_ms[node.id] >= self._down_after_ms]
-        self._spared = ()
+        self.spared = ()
         if 2 * len(silent) > len(present) or (len(silent) > 1 and 2 * len(silent) == len(present)):
             self._many_silent_ms = now_ms
-            self._spared = tuple(
+            self.spared = tuple(
                 node.id for node in silent if silent_ms[node.id] >= self._out_after_ms
             )
         verdicts = []

@@ -38,8 +38,7 @@ async def check_witness(member: MemberContext, witness: Witness, node_id: int) -
     is_same_term = (seen.term, seen.tag) == (own.position.term, own.position.tag)
     if not seen.index or (is_same_term and seen.index <= own.position.index):
         return
-    await member.proposer.read_point()
-    with member.machine.view() as view:
+    with await member.confirmed_view() as view:
         is_lost = _is_lost(view, witness)
     if is_lost:
         cause = f"data node {node_id} has seen changes that the metadata nodes have lost"

@@ -73,13 +73,9 @@ class AuditWriter:
         if member.host.role_status.leads:
             command = records.Command(append_audit=records.AppendAudit(records=batch.records))
             await member.proposer.propose(command, batch.client_id, batch.sequence)
+        elif (address := member.leader_address()) is None:
+            raise NotLeader(None)
         else:
-            await self._send_to_leader()
+            await self._channels.call(address, _APPEND, batch, audit.AuditAck, _CALL_DEADLINE_S)
         batch.ClearField("records")
         return True
-
-    async def _send_to_leader(self) -> None:
-        address = self._member.leader_address()
-        if address is None:
-            raise NotLeader(None)
-        await self._channels.call(address, _APPEND, self._batch, audit.AuditAck, _CALL_DEADLINE_S)

@@ -56,7 +56,7 @@ class VolumeRights:
         self._is_only_rule = len(rules) == 1 and not has_other_rules
         self._rules = rules
         self._inherited = tuple(inherited)
-        self._denied = denied
+        self.refusal = denied
         self._prefixes: dict[Action | None, tuple[str, ...]] = {}
 
     def prefixes(self, action: Action | None) -> tuple[str, ...]:
@@ -99,10 +99,7 @@ class VolumeRights:
             if all(self.allows(action, candidate) for action in actions):
                 return candidate
         lacking = next((action for action in actions if not self.prefixes(action)), actions[0])
-        raise self._denied(f"{PART_OF.get(lacking, lacking)} {shortened(path)}")
-
-    def refusal(self, what: str) -> PermissionDenied:
-        return self._denied(what)
+        raise self.refusal(f"{PART_OF.get(lacking, lacking)} {shortened(path)}")
 
     def must_keep_history(self, path: str = "") -> bool:
         """Returns whether the key must not destroy old versions of `path`, or snapshots for "".

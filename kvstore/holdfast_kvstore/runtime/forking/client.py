@@ -100,9 +100,9 @@ def fork(
     return process
 
 
-def preload(modules: Iterable[str], environment: Mapping[str, str] = os.environ) -> None:
+def preload(modules: Iterable[str]) -> None:
     """Lets the server import modules in the background. Raises OSError."""
-    _server_for(environment).send(modules)
+    _server_for(os.environ).send(modules)
 
 
 def adopt_server(requests: socket.socket, pid: int) -> None:

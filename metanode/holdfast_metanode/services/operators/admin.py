@@ -27,7 +27,6 @@ from holdfast_metanode.services.operators.node_info import (
     check_drain,
     daemon_jobs,
     member_statuses,
-    node_info,
     node_infos,
 )
 from holdfast_metanode.services.survivals import Survivals
@@ -329,7 +328,9 @@ class AdminService(AdminServicer):
         self, command: records.Command, request: meta.NodeRequest
     ) -> meta.NodeReply:
         await self._propose(command, request)
-        return meta.NodeReply(node=node_info(self._member, *self._layout(), request.node))
+        cluster_map, demand = self._layout()
+        infos = node_infos(self._member, cluster_map, demand)
+        return meta.NodeReply(node=infos[cluster_map.slot_of(request.node)])
 
     @audited("factor")
     async def SplitGroups(self, request: meta.SplitGroupsRequest, context: Any) -> meta.MapReply:

@@ -61,13 +61,6 @@ def lacking_chunks(member: MemberContext, node_id: int) -> int:
     return max(missed, heard.load.chunks_to_rebuild if heard else 0)
 
 
-def node_info(
-    member: MemberContext, cluster_map: ClusterMap, demand: DurableDemand, node_id: int
-) -> meta.NodeInfo:
-    """Describes one data node. Raises NotFound."""
-    return node_infos(member, cluster_map, demand)[cluster_map.slot_of(node_id)]
-
-
 def member_statuses(member: MemberContext) -> list[meta.MemberStatus]:
     """Describes every member. Only the leader knows their log positions and reachability."""
     status = member.host.status

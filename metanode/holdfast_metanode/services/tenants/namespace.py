@@ -291,7 +291,9 @@ class NamespaceService(NamespaceServicer):
         require_ticket_rights(self._member, "an access key")
         check_store_room(self._member)
         secret, now_ms = self._member.secret, self._member.clock.unix_ms()
-        key = access_keys.new_access_key(secret, tenant.number, request, now_ms)
+        key = access_keys.record_of(
+            secret, tenant.number, access_keys.new_key_info(request, now_ms)
+        )
         require_known(self._member, key.info)
         result = await self._propose(records.Command(create_access_key=key), caller, request)
         # After a retry, the stored key is that of the first attempt.

@@ -16,7 +16,7 @@ from holdfast_kvstore.errors import (
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.slices import FITTED_LEVEL
 from holdfast_kvstore.security.tickets import Rights
-from holdfast_metanode.audit.call import CALL, omit_act
+from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import MapUpdates
@@ -128,7 +128,7 @@ class TenancyService(TenancyServicer):
                 "quorum: upgrade it"
             )
         # A mere open is not audited. If the space was created, its command has the audit record.
-        omit_act()
+        CALL.get().act = None
         if request.create:
             await wait_placed(self._member, spec, f"space {spec.name!r}", created=created)
         with self._member.machine.view() as view:
