@@ -473,7 +473,6 @@ class RaftHost:
             role="leader" if core.is_leader else "follower",
             leader=core.leader,
             term=core.term,
-            commit=self._applied,
             applied=self._applied,
             at_ms=self._clock.monotonic_ms(),
         )

@@ -71,7 +71,6 @@ class RoleStatus(NamedTuple):
     role: str = "follower"
     leader: int | None = None
     term: int = 0
-    commit: int = 0
     applied: int = 0
     at_ms: int = 0
     """The time of that turn, on the host's monotonic clock."""

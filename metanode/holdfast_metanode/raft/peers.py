@@ -100,7 +100,7 @@ class PeerNetwork:
     ) -> None:
         self._greeting = greeting
         self._member_id = member_id
-        self._peer_addresses = peer_addresses
+        self.peer_addresses = peer_addresses
         self.channels = channels
         self._cluster_id = cluster_id
         self._known_id = b""
@@ -131,7 +131,7 @@ class PeerNetwork:
 
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
         """See `Network.fetch`; from a job's thread."""
-        address = self._peer_addresses.address_of(descriptor.member)
+        address = self.peer_addresses.address_of(descriptor.member)
         if address is None:
             raise Unavailable(f"member {descriptor.member} has no known address")
         request = meta.FetchSnapshotRequest(
@@ -158,9 +158,6 @@ class PeerNetwork:
             version=VERSION,
             greeting=self._greeting(first_to) if first_to else None,
         )
-
-    def addresses_of(self, member_id: int) -> tuple[str, ...]:
-        return self._peer_addresses.addresses_of(member_id)
 
     def unreachable(self, member_id: int) -> None:
         if not self._closed.is_set():
@@ -229,7 +226,7 @@ class _Peer:
 
     async def _connect(self, failures: int) -> None:
         """Runs one stream, until it breaks (which raises) or the member's address changes."""
-        places = self._network.addresses_of(self._member_id)
+        places = self._network.peer_addresses.addresses_of(self._member_id)
         if not places:
             return
         self._has_greeted = False
@@ -251,7 +248,7 @@ class _Peer:
         self._transport = writer.transport
         ended = asyncio.ensure_future(_read_refusal(reader))
         try:
-            while self._network.addresses_of(self._member_id) == places:
+            while self._network.peer_addresses.addresses_of(self._member_id) == places:
                 self._write()
                 await asyncio.wait([ended], timeout=0.01 if self._queue else _ADDRESS_CHECK_S)
                 if ended.done():
@@ -267,7 +264,7 @@ class _Peer:
         ended = asyncio.ensure_future(call.code())
         ended.add_done_callback(self._wake)
         try:
-            while self._network.addresses_of(self._member_id) == places:
+            while self._network.peer_addresses.addresses_of(self._member_id) == places:
                 if not ended.done():
                     await self._filled.wait()
                 if ended.done():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from holdfast_kvstore.errors import HoldfastError, Unauthenticated, Unavailable, from_wire
 from holdfast_kvstore.reasons import Reason
@@ -164,7 +165,7 @@ class Proposer:
     ) -> bytes:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[bytes] = loop.create_future()
-        done = _Completion(future)
+        done = partial(_complete, future)
         self._host.submit(request(done))
         # The host expires late requests too, but cannot while a sync hangs.
         timer = loop.call_later(self._deadline_ms / 1000, lambda: done(late()))
@@ -189,16 +190,10 @@ def _not_transferred() -> HoldfastError:
     return Unavailable("the leadership transfer did not start in time: try again")
 
 
-class _Completion:
-    __slots__ = ("_future",)
-
-    def __init__(self, future: asyncio.Future[bytes]) -> None:
-        self._future = future
-
-    def __call__(self, outcome: bytes | HoldfastError) -> None:
-        if self._future.done():  # The caller has timed out or was cancelled.
-            return
-        if isinstance(outcome, HoldfastError):
-            self._future.set_exception(outcome)
-        else:
-            self._future.set_result(outcome)
+def _complete(future: asyncio.Future[bytes], outcome: bytes | HoldfastError) -> None:
+    if future.done():  # The caller has timed out or was cancelled.
+        return
+    if isinstance(outcome, HoldfastError):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)
