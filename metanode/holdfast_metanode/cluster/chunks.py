@@ -135,11 +135,14 @@ class Chunks:
     def exists(self, space: SpaceAccess, keys: Sequence[bytes]) -> bytes:
         return self._run(OperationKind.EXISTS, space, keys)
 
+    def get(self, space: SpaceAccess, keys: Collection[bytes]) -> dict[bytes, memoryview]:
+        """Returns the chunks that exist. Raises Unavailable if the state of any is unknown."""
+        return self.get_any([space], keys)
+
     def get_any(
         self, spaces: Sequence[SpaceAccess], keys: Collection[bytes]
     ) -> dict[bytes, memoryview]:
-        """Returns the chunks that exist, each from the first of `spaces` that has it. Raises
-        Unavailable if the state of any is unknown."""
+        """Like `get`, but reads each chunk from the first of `spaces` that has it."""
         found, is_definite = self.get_served(spaces, keys)
         if not is_definite:
             raise Unavailable(NOT_SERVED)

@@ -66,7 +66,7 @@ class AuditSegmentFiles:
         """Returns what `write` was given. Raises Corrupt if a chunk is missing."""
         keys, space = _keys(segment), self.spaces.get(segment.slice)
         try:
-            found = self._chunks.get_any([space], keys) if space else {}
+            found = self._chunks.get(space, keys) if space else {}
         except (NativeError, Unavailable) as error:
             raise Unavailable(f"the audit archive cannot be read now: {error}") from None
         if len(found) < len(keys):
