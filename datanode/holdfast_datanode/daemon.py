@@ -16,7 +16,7 @@ from typing import Any
 
 import structlog
 
-from holdfast_datanode.cluster.catch_up import CatchUp
+from holdfast_datanode.cluster.catch_up import catch_up
 from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
 from holdfast_datanode.cluster.membership import Description, Membership
@@ -26,12 +26,7 @@ from holdfast_datanode.cluster.old_image import OldImage
 from holdfast_datanode.cluster.trust import SyncState, Trust
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import MIB, DataNodeConfig
-from holdfast_datanode.host.machine_limits import (
-    check_memory,
-    log_rdma_ports,
-    raise_descriptor_limit,
-    serving_limits,
-)
+from holdfast_datanode.host.machine_limits import check_memory, log_rdma_ports, serving_limits
 from holdfast_datanode.host.readiness import announce, announce_stop, reserve_address, taking_long
 from holdfast_datanode.identity import DataDirectory, Identity, identity_on_flash
 from holdfast_datanode.metrics import DataNodeCollector
@@ -52,6 +47,7 @@ from holdfast_datanode.workers.flash_mark import FlashMarkWorker
 from holdfast_datanode.workers.lag import LagFile
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
+from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from holdfast_kvstore.runtime.jobs import Job, Jobs, JobStatus
 from holdfast_kvstore.runtime.memory_room import room_for_memory
 from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
@@ -206,14 +202,14 @@ class DataNode:
         parts.callback(membership.leave, _LEAVE_MS)
         parts.callback(trust.end_lease)
         parts.callback(membership.stop, _THREAD_STOP_S)
-        catch_up, old_image = CatchUp(node, view, membership.peer_ticket), None
+        old_image = None
         if is_old_image and not flash.accept_old_image:
             old_image = OldImage(node, view, membership.peer_ticket, joined)
 
         def before_return() -> None:
             if old_image is not None:
                 old_image.settle()
-            catch_up()
+            catch_up(node, view, membership.peer_ticket)
 
         def load() -> dict[str, Any]:
             found = load_of(node.stats(), durable_only=flash.durable_only)
