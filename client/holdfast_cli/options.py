@@ -86,6 +86,11 @@ def path_option(text: str, *names: str, **more: Any) -> Any:
     return typer.Option(*names, help=text, callback=home_expanded, **more)
 
 
+def repeatable(name: str, text: str, metavar: str = "NAME", **more: Any) -> Any:
+    """Returns a `typer.Option` whose help says that it can be given more than once."""
+    return typer.Option(name, help=f"{text}. Repeatable.", metavar=metavar, **more)
+
+
 def confirm_unless(is_confirmed: bool, question: str) -> None:
     """Asks the user, unless an option such as --yes was given. A refusal ends the command."""
     if not is_confirmed:
@@ -173,6 +178,8 @@ ShowVersion = Annotated[
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON document.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+LongYes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")]
+ForceYes = Annotated[bool, typer.Option("--force", help="Do not ask for confirmation.")]
 Recursive = Annotated[
     bool, typer.Option("--recursive", "-r", "-R", help="Include all that directories hold.")
 ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from enum import Enum
 
 from holdfast_cli.output.console import say, styled, table
@@ -49,10 +49,7 @@ def problem(subject: str, found: str, advice: str) -> Finding:
 
 def finding_values(found: Sequence[Finding]) -> list[dict[str, str]]:
     """Returns the findings as JSON values."""
-    return [
-        {"subject": one.subject, "level": one.level.value, "found": one.found, "advice": one.advice}
-        for one in found
-    ]
+    return [asdict(one) | {"level": one.level.value} for one in found]
 
 
 def show_findings(found: Sequence[Finding]) -> None:

@@ -67,11 +67,11 @@ class HostFolders:
     def files(self, exports: Sequence[ScheduledExport]) -> dict[str, bytes]:
         """Returns the contents of each file by its path, such as `hosts/meta-1/ca.pem`."""
         hosts: dict[str, _Host] = {}
-        add = {METANODE: self._add_metanode, DATANODE: self._add_datanode}
         for service in self._services:
             host = hosts.setdefault(service.host, _Host({"ca.pem": self._credentials.ca_pem}))
             with located(service):
-                add.get(service.role, self._add_gateway)(host, service)
+                add = self._add_gateway if service.role in GATEWAYS else self._add_node
+                add(host, service)
         for export in exports:
             host = hosts[export.host]
             host.files |= export.files(self._members)
@@ -85,16 +85,12 @@ class HostFolders:
             for file, content in (host.files | _installer(name, host)).items()
         }
 
-    def _add_metanode(self, host: _Host, node: Service) -> None:
-        membership = self._membership[node.host]
-        self._add_node(
-            host, node, node_configs.metanode_settings(node, membership, self._planned_nodes)
-        )
-
-    def _add_datanode(self, host: _Host, node: Service) -> None:
-        self._add_node(host, node, node_configs.datanode_settings(node, self._members))
-
-    def _add_node(self, host: _Host, node: Service, settings: Settings) -> None:
+    def _add_node(self, host: _Host, node: Service) -> None:
+        if node.role == METANODE:
+            membership = self._membership[node.host]
+            settings = node_configs.metanode_settings(node, membership, self._planned_nodes)
+        else:
+            settings = node_configs.datanode_settings(node, self._members)
         unit = f"holdfast-{node.stem}.service"
         host.units.append(unit)
         host.folders += _extra_folders(settings)

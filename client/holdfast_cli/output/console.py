@@ -14,7 +14,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from rich.console import Console, ConsoleOptions, RenderableType
+from rich.console import Console, ConsoleOptions
 from rich.text import Text
 
 from holdfast_kvstore.text import printable, printable_lines
@@ -132,11 +132,6 @@ def rich_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Fitt
 def say(line: str | Text) -> None:
     """Prints one line on standard output."""
     out.print(_text(line))
-
-
-def say_wrapped(content: RenderableType) -> None:
-    """Prints on standard output, breaking lines between words at the terminal's width."""
-    out.print(content, soft_wrap=False)
 
 
 def inform(text: str | Text) -> None:

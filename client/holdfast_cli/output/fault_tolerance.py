@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from holdfast_proto import meta_pb2 as pb
 
 
@@ -32,11 +30,11 @@ def is_short(survival: pb.Survival) -> bool:
 
 
 def _line(survival: pb.Survival, hosts_down: int, lacking: int, racks: int, groups: int) -> str:
-    text = f"{survival.redundancy}: survives {_failures(survival.hosts, 'host')}"
+    text = f"{survival.redundancy}: survives {_counted(survival.hosts, 'host failure')}"
     if survival.hosts < survival.failures:
         text += f" instead of {survival.failures}"
     if racks > 1:
-        text += f", {_failures(survival.racks, 'rack')}"
+        text += f", {_counted(survival.racks, 'rack failure')}"
     if survival.placed < survival.owners:
         kind = "shards" if survival.redundancy.startswith("ec:") else "copies"
         text += f", {survival.placed} of {survival.owners} {kind} placed"
@@ -56,15 +54,5 @@ def _now(survival: pb.Survival, groups: int, bound: str) -> str:
     return ""
 
 
-def _failures(count: int, what: str) -> str:
-    return _counted(count, f"{what} failure")
-
-
 def _counted(count: int, what: str) -> str:
     return f"{count or 'no'} {what}{'' if count == 1 else 's'}"
-
-
-def fault_tolerance_values(survivals: Sequence[pb.Survival]) -> list[dict[str, object]]:
-    """Returns the fault tolerance of each redundancy scheme as JSON values."""
-    names = [field.name for field in pb.Survival.DESCRIPTOR.fields]
-    return [{name: getattr(each, name) for name in names} for each in survivals]

@@ -10,7 +10,7 @@ from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.recovery_pb2 import LostFile, ScanSummary
 
 
-def message_values(message: ScanSummary | LostFile) -> dict[str, object]:
+def message_values(message: ScanSummary | LostFile | pb.Survival) -> dict[str, object]:
     """Returns every field as a JSON value."""
     values = {field.name: getattr(message, field.name) for field in message.DESCRIPTOR.fields}
     return {name: it if isinstance(it, int | str) else list(it) for name, it in values.items()}

@@ -57,13 +57,11 @@ def put(
     with _seekable(file) as content, connection_of(context).cluster() as cluster:
         stored_file = StoredFile(_opened(cluster, space, block_bytes), name)
         blocks = stored_file.blocks_of(content.seek(0, os.SEEK_END))
-        done = None
         with progress_bars() as progress:
             task = progress.add_task("storing", total=blocks)
             for done in stored_file.put(content):
                 progress.update(task, completed=done.blocks)
-    if done is None or done.stored + done.present < blocks:
-        kept = 0 if done is None else done.stored + done.present
+    if (kept := done.stored + done.present) < blocks:
         raise FailedPrecondition(
             f"only {kept} of {blocks} blocks were stored: check `holdfast status` for nodes that "
             "are down or full"
@@ -143,12 +141,9 @@ def delete(context: typer.Context, space: SpaceName, name: Name) -> None:
         opened = cluster.space(space)
         stored_file = StoredFile(opened, name)
         deleted = first = 0
-        while True:
-            result = opened.delete(stored_file.keys(first, LISTED_MAX))
-            deleted += result.deleted
+        while count := opened.delete(stored_file.keys(first, LISTED_MAX)).deleted:
+            deleted += count
             first += LISTED_MAX
-            if result.deleted == 0:
-                break
     if deleted == 0:
         raise NotFound(f"nothing is stored under {name!r} in space {space!r}")
     inform(f"deleted {deleted} blocks")

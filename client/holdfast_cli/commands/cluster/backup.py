@@ -11,7 +11,7 @@ import typer
 from holdfast.errors import FailedPrecondition, InvalidArgument
 from holdfast_cli.commands.running.daemons import Config
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, confirm_unless
+from holdfast_cli.options import AsJson, ForceYes, LongYes, confirm_unless
 from holdfast_cli.output.console import counted, human_bytes, human_time, print_listing, say
 from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.output.scans import show_scan
@@ -80,11 +80,7 @@ def release(
 
 
 @app.command("restore")
-def restore(
-    file: File,
-    config: Config,
-    force: Annotated[bool, typer.Option("--force", help="Do not ask for confirmation.")] = False,
-) -> None:
+def restore(file: File, config: Config, force: ForceYes = False) -> None:
     """Make a stopped metadata node the only member, with the state of a backup.
 
     The command works offline, on the directory that `member.data` names.
@@ -121,10 +117,7 @@ def restore(
 
 
 @app.command("finish")
-def finish(
-    context: typer.Context,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
-) -> None:
+def finish(context: typer.Context, yes: LongYes = False) -> None:
     """Report the lost and the orphaned data of a restored cluster, and end its recovery mode.
 
     Example: [bold]holdfast backup finish[/]
@@ -153,10 +146,7 @@ def finish(
 
 
 @app.command("revoke-keys")
-def revoke_keys(
-    context: typer.Context,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
-) -> None:
+def revoke_keys(context: typer.Context, yes: LongYes = False) -> None:
     """Revoke every key that a restore brought back, and print each tenant's new API key.
 
     A restored cluster cannot know which keys were revoked after the backup. The backup's roles are

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated
 
 import typer
 
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import confirm_unless
+from holdfast_cli.options import LongYes, confirm_unless
 from holdfast_cli.output.console import human_time, say
 
 app = typer.Typer(help="Settle the cluster's time (operators).")
 
 
 @app.command("confirm")
-def confirm(
-    context: typer.Context,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
-) -> None:
+def confirm(context: typer.Context, yes: LongYes = False) -> None:
     """Confirm that this machine's clock is right, and make the cluster use that time.
 
     Everything that has expired by that time is deleted. A cluster time that is ahead is set back.

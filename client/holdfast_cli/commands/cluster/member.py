@@ -10,7 +10,7 @@ import typer
 from holdfast_cli.commands.cluster.status import are_members_reachable, confirmed_status
 from holdfast_cli.commands.running.daemons import Config
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, confirm_unless
+from holdfast_cli.options import AsJson, ForceYes, LongYes, confirm_unless
 from holdfast_cli.output.console import print_listing, say, table
 from holdfast_cli.output.nodes import MEMBER_COLUMNS, member_rows, member_values
 from holdfast_proto import meta_pb2 as pb
@@ -31,10 +31,7 @@ def list_members(context: typer.Context, as_json: AsJson = False) -> None:
 
 
 @app.command("bootstrap")
-def bootstrap(
-    context: typer.Context,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
-) -> None:
+def bootstrap(context: typer.Context, yes: LongYes = False) -> None:
     """Form a new, empty cluster although some initial metadata nodes are not running.
 
     A new cluster forms by itself once all of them run. Never use this after a disk was lost: the
@@ -117,10 +114,7 @@ def rotate_signing_key(context: typer.Context) -> None:
 
 
 @app.command("recover")
-def recover(
-    config: Config,
-    force: Annotated[bool, typer.Option("--force", help="Do not ask for confirmation.")] = False,
-) -> None:
+def recover(config: Config, force: ForceYes = False) -> None:
     """Make a stopped metadata node the only member, after the quorum is permanently lost.
 
     The cluster keeps its tenants, spaces and data nodes. Changes that are not in this node's log

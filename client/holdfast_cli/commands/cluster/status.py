@@ -26,12 +26,11 @@ from holdfast_cli.output.console import (
     print_json,
     rich_table,
     say,
-    say_wrapped,
     styled,
     table,
 )
 from holdfast_cli.output.durable_capacity import durable_lines, durable_values
-from holdfast_cli.output.fault_tolerance import fault_tolerance_lines, fault_tolerance_values
+from holdfast_cli.output.fault_tolerance import fault_tolerance_lines
 from holdfast_cli.output.nodes import (
     GATEWAY_COLUMNS,
     MEMBER_COLUMNS,
@@ -137,7 +136,7 @@ def as_values(found: pb.StatusReply) -> dict[str, Any]:
             {"check": it.check, "found": it.found, "advice": it.advice, "urgent": it.is_urgent}
             for it in found.problems
         ],
-        "survivals": fault_tolerance_values(found.survivals),
+        "survivals": [message_values(each) for each in found.survivals],
         "durable": durable_values(found),
         "members": [member_values(member) for member in found.members],
         "nodes": [node_values(node) for node in found.nodes],
@@ -150,10 +149,8 @@ def _job_values(found: pb.StatusReply) -> list[dict[str, Any]]:
     return [
         {
             "daemon": f"{daemon.kind} {daemon.name}",
-            "name": job.name,
-            "state": job.state,
+            **fields_of(job, "name state errors"),
             "last_run_at_ms": job.last_run_at_ms or None,
-            "errors": job.errors,
             "last_error": job.last_error or None,
             "last_error_at_ms": job.last_error_at_ms or None,
         }
@@ -206,7 +203,7 @@ def terminal_view(found: pb.StatusReply, width: int) -> RenderableType:
 
 def _show(found: pb.StatusReply) -> None:
     if out.is_terminal:
-        say_wrapped(terminal_view(found, out.width))
+        out.print(terminal_view(found, out.width), soft_wrap=False)
         return
     for line in (*map(styled, _summary(found)), *durable_lines(found)):
         say(line)

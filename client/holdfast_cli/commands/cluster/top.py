@@ -16,7 +16,7 @@ import typer
 from rich.console import Group, RenderableType
 from rich.live import Live
 
-from holdfast import AdminClient, Cluster
+from holdfast import AdminClient
 from holdfast.errors import HoldfastError
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
@@ -53,15 +53,11 @@ def _sampler(context: typer.Context) -> Iterator[Callable[[], Sample]]:
     connection = connection_of(context)
     if not connection.secret and (connection.key or connection.identity()):
         with connection.cluster() as cluster:
-            yield lambda: _of_tenant(cluster)
+            yield lambda: Sample(cluster.tenant, cluster.activity(history_after_ms=0))
     else:
         tenant = connection.tenant if connection.is_tenant_given else ""
         with connection.admin() as admin:
             yield lambda: _of_operator(admin, tenant)
-
-
-def _of_tenant(cluster: Cluster) -> Sample:
-    return Sample(cluster.tenant, cluster.activity(history_after_ms=0))
 
 
 def _of_operator(admin: AdminClient, tenant: str) -> Sample:

@@ -15,7 +15,7 @@ from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast_cli.checks.finding import finding_values, show_findings
 from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.options import AsJson, path_option
+from holdfast_cli.options import AsJson, path_option, repeatable
 from holdfast_cli.output.console import counted, print_json, say, styled, table
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_kvstore.settings.option_parsers import time_option
@@ -32,10 +32,7 @@ _COLUMNS = {
     "durable_put_p50_ms": "durable put p50",
 }
 Gateways = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--gateway", help="A further gateway, as NAME=HOST:PORT. Repeatable.", metavar="GATEWAY"
-    ),
+    list[str] | None, repeatable("--gateway", "A further gateway, as NAME=HOST:PORT", "GATEWAY")
 ]
 GatewayCa = Annotated[Path | None, path_option("The gateways' CA, if it is not the cluster's.")]
 DataNodes = Annotated[int, typer.Option(help="Data nodes that must have joined.", min=0)]

@@ -23,7 +23,7 @@ from holdfast.local_cluster.supervisor import Supervisor
 from holdfast_cli.background import Detached, UpProcess, hold_lock
 from holdfast_cli.checks.local_layout import changes_of, check_arenas
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import path_option
+from holdfast_cli.options import path_option, repeatable
 from holdfast_cli.output.console import inform, say, styled
 from holdfast_kvstore.settings.option_parsers import size_option
 
@@ -62,10 +62,7 @@ Serve = Annotated[
     ),
 ]
 Issuers = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--issuer", help="An OIDC issuer that roles may trust. Repeatable.", metavar="URL"
-    ),
+    list[str] | None, repeatable("--issuer", "An OIDC issuer that roles may trust", "URL")
 ]
 ContextOutput = Annotated[
     Path | None,

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from holdfast import AccessKey, AccessRule
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Overwrite, Yes, confirm_unless
+from holdfast_cli.options import AsJson, Overwrite, Yes, confirm_unless, repeatable
 from holdfast_cli.output.console import human_time, print_json, print_listing, say
 from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.objects.access import split_token
@@ -31,19 +31,13 @@ _COLUMNS = (
 )
 
 
-def _repeatable(name: str, text: str, metavar: str = "NAME", **more: Any) -> Any:
-    return typer.Option(name, help=f"{text}. Repeatable.", metavar=metavar, **more)
-
-
-Volumes = Annotated[list[str] | None, _repeatable("--volume", "A volume, which may end with *")]
-Prefixes = Annotated[
-    list[str] | None, _repeatable("--prefix", "What paths must start with", "PATH")
-]
-Spaces = Annotated[list[str] | None, _repeatable("--space", "A KV space, which may end with *")]
-Topics = Annotated[list[str] | None, _repeatable("--topic", "A topic, which may end with *")]
+Volumes = Annotated[list[str] | None, repeatable("--volume", "A volume, which may end with *")]
+Prefixes = Annotated[list[str] | None, repeatable("--prefix", "What paths must start with", "PATH")]
+Spaces = Annotated[list[str] | None, repeatable("--space", "A KV space, which may end with *")]
+Topics = Annotated[list[str] | None, repeatable("--topic", "A topic, which may end with *")]
 Groups = Annotated[
     list[str] | None,
-    _repeatable("--group", "A consumer group, which may end with *", show_default="any"),
+    repeatable("--group", "A consumer group, which may end with *", show_default="any"),
 ]
 Actions = Annotated[
     list[str] | None,

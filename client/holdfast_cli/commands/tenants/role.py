@@ -10,7 +10,7 @@ import typer
 from holdfast import Role
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, confirm_unless
+from holdfast_cli.options import AsJson, Yes, confirm_unless, repeatable
 from holdfast_cli.output.console import human_time, print_json, print_listing, say
 from holdfast_kvstore.settings.option_parsers import time_option
 
@@ -27,12 +27,7 @@ Claims = Annotated[
     ),
 ]
 Rules = Annotated[
-    list[str],
-    typer.Option(
-        "--rule",
-        help="Actions and what they are for, as in `key create`. Repeatable.",
-        metavar="RULE",
-    ),
+    list[str], repeatable("--rule", "Actions and what they are for, as in `key create`", "RULE")
 ]
 Lifetime = Annotated[
     float, time_option("How long a key works without a renewal.", 2, show_default="1h")

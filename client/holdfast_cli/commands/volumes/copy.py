@@ -23,7 +23,7 @@ from holdfast_cli.files.exclusions import Exclusions
 from holdfast_cli.files.locations import Location, Locations, check_one_is_url
 from holdfast_cli.files.store import Item, Store, is_url
 from holdfast_cli.files.transfer import Copy, Failures, Transfer
-from holdfast_cli.options import Recursive
+from holdfast_cli.options import Recursive, repeatable
 from holdfast_cli.output.console import counted, human_bytes, inform, say, until_pipe_closes
 
 Sources = Annotated[
@@ -49,10 +49,8 @@ Jobs = Annotated[
 ]
 Exclude = Annotated[
     list[str] | None,
-    typer.Option(
-        "--exclude",
-        help="Leave out what matches, as rsync does: '*.tmp', '.git/', '/build'. Repeatable.",
-        metavar="PATTERN",
+    repeatable(
+        "--exclude", "Leave out what matches, as rsync does: '*.tmp', '.git/', '/build'", "PATTERN"
     ),
 ]
 _JOBS = 16
