@@ -96,7 +96,7 @@ class Functions:
             check_integer("since_ms", since_ms, 0, 2**63 - 1)
             topics = [inbox, *map(self._streams.describe, source_topics(inbox))]
             return sum(self._copy(self._records_since(it, since_ms), inbox) for it in topics)
-        dead, count = self._dead_letters(name), 0
+        dead, count = Topic(self._streams, self._streams.describe(dead_letter_topic(name))), 0
         for held in dead.describe().ranges:
             records = dead.read(held.partition, held.start_offset, held.end_offset)
             count += self._copy(records, inbox)
@@ -125,9 +125,6 @@ class Functions:
             if inbox.properties.get(FUNCTION_PROPERTY) == name:
                 return inbox
         raise NotFound(f"function {name!r} does not exist: see `holdfast function list`")
-
-    def _dead_letters(self, name: str) -> Topic:
-        return Topic(self._streams, self._streams.describe(dead_letter_topic(name)))
 
     def _info(self, name: str, trigger: Trigger | None) -> FunctionInfo:
         topics = [inbox := self._describe(name)]

@@ -122,15 +122,14 @@ class TokenCredential:
 class ClusterCredential:
     """Signs each gRPC request of an operator with the cluster secret."""
 
-    def __init__(self, secret: Secret, now_s: Callable[[], float] = time.time) -> None:
+    def __init__(self, secret: Secret) -> None:
         self._secret = secret
-        self._now_s = now_s
 
     def headers(self, method: str, body: bytes) -> Headers:
         """Returns a new signature, which is valid only for this request and only once."""
         nonce = os.urandom(NONCE_BYTES)
         digest = b"" if method == SIGNED_NAME else body_digest(body)
-        text = sign(self._secret, method, digest, int(self._now_s()), nonce)
+        text = sign(self._secret, method, digest, int(time.time()), nonce)
         return ((SIGNATURE_HEADER, text), *_client_address())
 
 

@@ -86,11 +86,6 @@ class SpaceBinding:
         """The number of nodes that hold a replica or shard of each block."""
         return self.redundancy.owners
 
-    @property
-    def data(self) -> int:
-        """The number of owners that are needed to read a block."""
-        return self.redundancy.data
-
     def check_usable(self) -> None:
         """Raises NotFound once the space was deleted."""
         if self.failure is not None:

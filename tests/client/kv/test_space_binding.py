@@ -54,6 +54,6 @@ def test_shards_are_bound_with_the_size_of_whole_blocks() -> None:
 
 def test_a_binding_names_owners_and_what_is_needed_of_them() -> None:
     binding = SpaceBinding(pb.SpaceInfo(redundancy="ec:4+2"))
-    assert (binding.owners, binding.data) == (6, 4)
+    assert (binding.owners, binding.redundancy.data) == (6, 4)
     binding = SpaceBinding(pb.SpaceInfo(redundancy="mirror:2"))
-    assert (binding.owners, binding.data) == (2, 1)
+    assert (binding.owners, binding.redundancy.data) == (2, 1)

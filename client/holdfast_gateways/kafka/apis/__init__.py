@@ -95,7 +95,7 @@ APIS = {
         _partitions(21, "DeleteRecords", range(3), records.delete),
         _group(22, "InitProducerId", range(6), records.init_producer_id),
         Api(32, "DescribeConfigs", range(5), configs.describe),
-        Api(33, "AlterConfigs", range(3), configs.replace),
+        Api(33, "AlterConfigs", range(3), partial(configs.alter, resets=True)),
         Api(35, "DescribeLogDirs", range(6), cluster.describe_log_dirs),
         _open(SASL_AUTHENTICATE, "SaslAuthenticate", range(3), login.authenticate),
         Api(37, "CreatePartitions", range(4), topics.create_partitions),

@@ -127,11 +127,6 @@ async def alter(call: Call, request: Request, *, resets: bool = False) -> Respon
     return {"responses": await _for_each(call, request, alter_one)}
 
 
-async def replace(call: Call, request: Request) -> Response:
-    """Changes the settings that are named, and resets the others to their defaults."""
-    return await alter(call, request, resets=True)
-
-
 def _altered(change: Request, present: Mapping[str, str]) -> str | None:
     name, operation = change.name, getattr(change, "config_operation", _SET)
     if operation == _DELETE:

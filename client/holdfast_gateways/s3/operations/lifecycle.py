@@ -52,9 +52,8 @@ async def get_bucket_lifecycle(call: Call) -> Response:
     if not settings.lifecycle:
         raise S3Error("NoSuchLifecycleConfiguration", "the bucket has no lifecycle rules")
     forms = rule_forms.from_properties(settings.properties, len(settings.lifecycle))
-    response = document(_ROOT, *map(_rule_xml, settings.lifecycle, forms))
-    response.headers[_MINIMUM_SIZE] = _MINIMUM_SIZES[_VARIES in settings.properties]
-    return response
+    headers = {_MINIMUM_SIZE: _MINIMUM_SIZES[_VARIES in settings.properties]}
+    return document(_ROOT, *map(_rule_xml, settings.lifecycle, forms), headers=headers)
 
 
 @operation("DeleteBucketLifecycle", "DELETE /bucket lifecycle")
