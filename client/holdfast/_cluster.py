@@ -11,6 +11,7 @@ from typing import Any
 
 from holdfast._access.keys import AccessKeys
 from holdfast._access.roles import Roles
+from holdfast._closing import Closing
 from holdfast._functions.registry import Functions
 from holdfast._functions.triggers import Triggers
 from holdfast._kv.space import Space
@@ -61,7 +62,7 @@ def _check_space_texts(**arguments: str | None) -> None:
             check_text(f"{what} of a space", text)
 
 
-class Cluster(LazySession, SqlClient, VectorIndexes):
+class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
     """A thread-safe connection to one cluster as one tenant. `connect` creates it.
 
     Close it, or use it as a context manager. Otherwise it is closed when the last reference to it,
@@ -396,12 +397,6 @@ class Cluster(LazySession, SqlClient, VectorIndexes):
 
     def _key(self) -> str:
         return self._target.credential.key or self._live().role_key()
-
-    def __enter__(self) -> Cluster:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
 
     def __repr__(self) -> str:
         state = "closed" if self._closed else "open" if self._session else "not used yet"

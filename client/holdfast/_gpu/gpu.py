@@ -8,6 +8,7 @@ import os
 from threading import Lock
 from typing import Any
 
+from holdfast._closing import Closing
 from holdfast._gpu.cuda_device import (
     DEVICE_MEMORY,
     INDEX_MAX,
@@ -47,7 +48,7 @@ def _forget_shared_in_child() -> None:
 os.register_at_fork(after_in_child=_forget_shared_in_child)
 
 
-class Gpu:
+class Gpu(Closing):
     """The streams, threads and pinned staging memory for one GPU. It is thread-safe.
 
     `Space.register` uses `Gpu.shared`. Create one only to change a setting:
@@ -200,12 +201,6 @@ class Gpu:
         transfer = Transfer(request, self._device.mark(arrays, segments.stream), piece_blocks)
         queue.start(transfer)
         return queue, transfer
-
-    def __enter__(self) -> Gpu:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
 
     def __repr__(self) -> str:
         return f"<Gpu {self.index}{': closed' if self._is_closed else ''}>"

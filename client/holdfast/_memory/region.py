@@ -13,6 +13,7 @@ from weakref import WeakSet
 
 import numpy as np
 
+from holdfast._closing import Closing
 from holdfast._memory.device_arrays import is_device_array
 from holdfast._memory.dlpack import export
 from holdfast._memory.sealed_memory import SealedMemory
@@ -74,7 +75,7 @@ class PendingGets:
         return max(0.0, until - time.monotonic())
 
 
-class Region:
+class Region(Closing):
     """Registered memory, which stays allocated for as long as a call may access it.
 
     `Space.register` and `Space.allocate` create regions. Use one as a context manager to close it.
@@ -266,12 +267,6 @@ class Region:
         while self._native.pinning and time.monotonic() < until:
             self._native.close(_LOOK_MS)
         return self._native.close(0)
-
-    def __enter__(self) -> Region:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
 
     def __repr__(self) -> str:
         state = "closed" if self.closed else f"{self.nbytes} bytes"

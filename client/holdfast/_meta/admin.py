@@ -9,6 +9,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from holdfast._closing import Closing
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.backup_admin import BackupAdmin, ScanReport, scan
@@ -46,7 +47,7 @@ def _leader_in(status: pb.StatusReply) -> str:
     return next((it.address for it in status.members if it.id == status.leader_id), "")
 
 
-class AdminClient:
+class AdminClient(Closing):
     """The calls of operators: tenants, data nodes and Raft membership.
 
         with holdfast.AdminClient("meta-1:7300", "file:cluster.secret") as admin:
@@ -453,12 +454,6 @@ class AdminClient:
     def _node(self, node: int) -> pb.NodeRequest:
         check_integer("id of the node", node, 1, _UINT64_MAX)
         return pb.NodeRequest(node=node)
-
-    def __enter__(self) -> AdminClient:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        self.close()
 
 
 def _member(member: int) -> pb.MemberRequest:

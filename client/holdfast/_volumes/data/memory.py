@@ -5,9 +5,9 @@ from __future__ import annotations
 import ctypes
 from typing import Any
 
+from holdfast._closing import Closing
 from holdfast._gpu.gpu import ArrayRegion
 from holdfast._memory.region import Region
-from holdfast._volumes.closing import Closing
 from holdfast._volumes.data.device_view import DeviceView, is_on_gpu
 from holdfast.errors import InvalidArgument, Unsupported
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Generic, TypeVar
 
-from holdfast._volumes.closing import Closing
+from holdfast._closing import Closing
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
 from holdfast._volumes.operations import clamped_range

@@ -7,8 +7,8 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Any
 
+from holdfast._closing import Closing
 from holdfast._volumes.batcher import Outcome, checked
-from holdfast._volumes.closing import Closing
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout
 from holdfast._volumes.data.slicing import Slicing

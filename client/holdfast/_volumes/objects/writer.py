@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar, Unpack
 
-from holdfast._volumes.closing import Closing
+from holdfast._closing import Closing
 from holdfast._volumes.data.writing import Stream, Writer
 from holdfast._volumes.objects.values import checked_key
 from holdfast._volumes.operations import Attributes, checked_offset, configured

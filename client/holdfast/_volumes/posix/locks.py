@@ -8,7 +8,7 @@ from contextlib import suppress
 from threading import Event, Thread
 from typing import Literal, NamedTuple
 
-from holdfast._volumes.closing import Closing
+from holdfast._closing import Closing
 from holdfast._volumes.posix.values import AnyFile, FileRef, FileStat, address, stat_of
 from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_proto import handover_pb2 as handover

@@ -6,7 +6,7 @@ import stat
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from holdfast._volumes.closing import Closing
+from holdfast._closing import Closing
 from holdfast._volumes.slice_leases import SliceLease
 from holdfast.errors import PermissionDenied
 from holdfast_kvstore.objects.access import link_destination
