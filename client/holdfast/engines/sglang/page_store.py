@@ -235,7 +235,7 @@ class PageStore:
         return good
 
     def _all(self, what: str, keys: int, start: Callable[[SpaceHandle], list[PendingCall]]) -> Mask:
-        """Runs one call for each part of the pages. Marks the keys for which every call succeeded."""
+        """Runs a call for each part of the pages. Marks the keys for which all calls succeeded."""
         handle = self._open_handle()
         if handle is None:
             return self._none(what, keys, "not_open")
