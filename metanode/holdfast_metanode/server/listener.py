@@ -35,7 +35,7 @@ _PAUSE_S = 0.1
 
 
 def raise_descriptor_limit() -> None:
-    """Lets this process open as many files as its hard limit allows."""
+    """Raises the limit on open files to the hard limit, but not above `_DESCRIPTORS_MAX`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, _DESCRIPTORS_MAX)), hard))
 
