@@ -87,10 +87,8 @@ impl Configuration {
     /// # Errors
     /// [`CoreError::Malformed`] if the bytes are not a `ConfState`.
     pub fn decode(bytes: &[u8]) -> Result<Self, CoreError> {
-        let state = ConfState::parse_from_bytes(bytes).map_err(|error| CoreError::Malformed {
-            what: "configuration",
-            reason: error.to_string(),
-        })?;
+        let state = ConfState::parse_from_bytes(bytes)
+            .map_err(|error| CoreError::malformed("configuration", error))?;
         Ok(Self::from_conf_state(&state))
     }
 

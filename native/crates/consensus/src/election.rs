@@ -38,16 +38,6 @@ impl ElectionTimeouts {
         self.current_ticks as usize
     }
 
-    /// Overrides the current timeout until the term or the role changes.
-    pub(crate) fn replace(&mut self, ticks: u64) {
-        debug_assert!(self.allows(ticks));
-        self.current_ticks = ticks;
-    }
-
-    pub(crate) fn allows(&self, ticks: u64) -> bool {
-        (self.least_ticks..2 * self.least_ticks).contains(&ticks)
-    }
-
     pub(crate) fn next_u64(&mut self) -> u64 {
         self.random.next_u64()
     }

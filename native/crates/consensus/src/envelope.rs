@@ -214,8 +214,5 @@ impl Envelope {
 }
 
 fn malformed(reason: String) -> CoreError {
-    CoreError::Malformed {
-        what: "message",
-        reason,
-    }
+    CoreError::malformed("message", reason)
 }

@@ -117,6 +117,13 @@ pub enum CoreError {
     },
 }
 
+impl CoreError {
+    pub(crate) fn malformed(what: &'static str, reason: impl ToString) -> Self {
+        let reason = reason.to_string();
+        Self::Malformed { what, reason }
+    }
+}
+
 fn describe_leader(leader: &Option<u64>) -> String {
     match leader {
         Some(id) => format!("ask member {id}"),

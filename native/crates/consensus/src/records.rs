@@ -40,18 +40,14 @@ impl EntryRecord {
     /// # Errors
     /// [`CoreError::Malformed`] if the bytes are not a valid entry.
     pub fn decode(bytes: &[u8]) -> Result<Self, CoreError> {
-        let entry = Entry::parse_from_bytes(bytes).map_err(|error| CoreError::Malformed {
-            what: "entry",
-            reason: error.to_string(),
-        })?;
+        let entry =
+            Entry::parse_from_bytes(bytes).map_err(|error| CoreError::malformed("entry", error))?;
         if entry.index == 0 || entry.term == 0 {
-            return Err(CoreError::Malformed {
-                what: "entry",
-                reason: format!(
-                    "index {} and term {} must not be 0",
-                    entry.index, entry.term
-                ),
-            });
+            let reason = format!(
+                "index {} and term {} must not be 0",
+                entry.index, entry.term
+            );
+            return Err(CoreError::malformed("entry", reason));
         }
         Ok(Self(entry))
     }
@@ -113,9 +109,6 @@ impl HardStateRecord {
     pub fn decode(bytes: &[u8]) -> Result<Self, CoreError> {
         HardState::parse_from_bytes(bytes)
             .map(Self)
-            .map_err(|error| CoreError::Malformed {
-                what: "hard state",
-                reason: error.to_string(),
-            })
+            .map_err(|error| CoreError::malformed("hard state", error))
     }
 }

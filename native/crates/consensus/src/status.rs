@@ -32,8 +32,6 @@ pub struct Progress {
     pub member_id: u64,
     /// The highest index that the member is known to have persisted.
     pub matched: u64,
-    /// Next index to send.
-    pub next_index: u64,
     /// How the leader replicates to the member.
     pub replication: Replication,
     /// Whether the leader has heard from the member within the last election timeout.
@@ -53,8 +51,6 @@ pub struct Status {
     pub leader: Option<u64>,
     /// The member's current term.
     pub term: u64,
-    /// The id that the member voted for in the current term.
-    pub vote: Option<u64>,
     /// Committed index.
     pub commit: u64,
     /// Applied index.
@@ -63,8 +59,6 @@ pub struct Status {
     pub first_index: u64,
     /// The index of the last entry in the log.
     pub last_index: u64,
-    /// The approximate size of the entries in memory.
-    pub window_bytes: u64,
     /// The number of ticks without a leader after which the member starts an election.
     pub election_timeout_ticks: u64,
     /// Who belongs to the group.

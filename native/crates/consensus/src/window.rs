@@ -20,7 +20,6 @@ pub(crate) struct LogWindow {
     start_index: u64,
     start_term: u64,
     entries: VecDeque<Entry>,
-    entry_bytes: u64,
     /// Configuration in force from each index on; the first key is at or below `start_index`.
     configurations: BTreeMap<u64, Configuration>,
     provided: Option<Snapshot>,
@@ -44,7 +43,6 @@ impl LogWindow {
             conf_state,
             start_index: recovered.start.index,
             start_term: recovered.start.term,
-            entry_bytes: entries.iter().map(entry_weight_bytes).sum(),
             entries,
             configurations,
             provided: None,
@@ -58,10 +56,6 @@ impl LogWindow {
 
     pub(crate) fn last(&self) -> u64 {
         self.start_index + self.entries.len() as u64
-    }
-
-    pub(crate) fn entry_bytes(&self) -> u64 {
-        self.entry_bytes
     }
 
     /// Term of an entry in the window or of the one right before it.
@@ -90,17 +84,13 @@ impl LogWindow {
             self.last()
         );
         let keep = (first.index - self.start_index - 1) as usize;
-        let replaced: u64 = self.entries.iter().skip(keep).map(entry_weight_bytes).sum();
         self.entries.truncate(keep);
         self.entries.extend(entries.iter().cloned());
-        self.entry_bytes -= replaced;
-        self.entry_bytes += entries.iter().map(entry_weight_bytes).sum::<u64>();
     }
 
     /// Empties the window, and restarts it at a snapshot's position.
     pub(crate) fn install(&mut self, start: &Compaction) {
         self.entries.clear();
-        self.entry_bytes = 0;
         self.start_index = start.index;
         self.start_term = start.term;
         self.conf_state = start.configuration.to_conf_state();
@@ -116,8 +106,7 @@ impl LogWindow {
         let configuration = self.configuration_at(index);
         if index > self.start_index {
             let term = self.term_of(index).expect("compaction stays in the window");
-            let dropped = self.entries.drain(..(index - self.start_index) as usize);
-            self.entry_bytes -= dropped.map(|entry| entry_weight_bytes(&entry)).sum::<u64>();
+            self.entries.drain(..(index - self.start_index) as usize);
             self.start_index = index;
             self.start_term = term;
             self.configurations = self.configurations.split_off(&(index + 1));

@@ -113,10 +113,7 @@ impl Core {
                 Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => {
                     Ok(())
                 }
-                Err(error) => Err(CoreError::Malformed {
-                    what: "message",
-                    reason: error.to_string(),
-                }),
+                Err(error) => Err(CoreError::malformed("message", error)),
             }
         })
     }
@@ -198,29 +195,6 @@ impl Core {
         })
     }
 
-    /// Overrides the randomized election timeout until the term or the role changes.
-    ///
-    /// # Errors
-    /// [`CoreError::InvalidSetting`] outside `[election_ticks, 2 * election_ticks)`;
-    /// [`CoreError::OutOfOrder`], [`CoreError::Stopped`].
-    pub fn set_election_timeout(&mut self, ticks: u64) -> Result<(), CoreError> {
-        if !self.timeouts.allows(ticks) {
-            return Err(CoreError::InvalidSetting {
-                setting: "election timeout",
-                value: ticks,
-                range: format!(
-                    "{} to {}",
-                    self.config.election_ticks,
-                    2 * self.config.election_ticks - 1
-                ),
-            });
-        }
-        self.input(|core| {
-            core.timeouts.replace(ticks);
-            Ok(())
-        })
-    }
-
     /// Reports that a message to `member_id` was not delivered, so that the leader probes it again.
     ///
     /// # Errors
@@ -242,12 +216,10 @@ impl Core {
             role: self.role(),
             leader: self.leader(),
             term: raft.term,
-            vote: known(raft.vote),
             commit: raft.raft_log.committed,
             applied: raft.raft_log.applied,
             first_index: window.start_index() + 1,
             last_index: raft.raft_log.last_index(),
-            window_bytes: window.entry_bytes(),
             election_timeout_ticks: raft.randomized_election_timeout() as u64,
             configuration: self.configuration(),
             transferee: raft.lead_transferee,
@@ -296,7 +268,6 @@ impl Core {
             .map(|(id, seen)| Progress {
                 member_id: *id,
                 matched: seen.matched,
-                next_index: seen.next_idx,
                 replication: match seen.state {
                     raft::ProgressState::Probe => Replication::Probe,
                     raft::ProgressState::Replicate => Replication::Replicate,

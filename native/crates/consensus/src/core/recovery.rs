@@ -40,15 +40,9 @@ pub(super) fn change_in(entry: &Entry) -> Result<Option<ConfChangeV2>, CoreError
     let parsed = match entry.get_entry_type() {
         EntryType::EntryNormal => return Ok(None),
         EntryType::EntryConfChange => {
-            let mut change = ConfChange::default();
-            change
-                .merge_from_bytes(entry.get_data())
-                .map(|()| change.into_v2())
+            ConfChange::parse_from_bytes(entry.get_data()).map(ConfChange::into_v2)
         }
-        EntryType::EntryConfChangeV2 => {
-            let mut change = ConfChangeV2::default();
-            change.merge_from_bytes(entry.get_data()).map(|()| change)
-        }
+        EntryType::EntryConfChangeV2 => ConfChangeV2::parse_from_bytes(entry.get_data()),
     };
     parsed.map(Some).map_err(|error| CoreError::Malformed {
         what: "configuration change",

@@ -22,20 +22,15 @@ pub(super) fn encode_start(start: &Compaction) -> Vec<u8> {
 }
 
 pub(super) fn decode_start(bytes: &[u8]) -> Result<Compaction, CoreError> {
-    let malformed = |reason: String| CoreError::Malformed {
-        what: "log start",
-        reason,
-    };
+    let malformed = |reason: String| CoreError::malformed("log start", reason);
     let Some((&START_VERSION, rest)) = bytes.split_first() else {
         return Err(malformed(format!(
             "version {:?}, this build reads {START_VERSION}",
             bytes.first()
         )));
     };
-    let mut metadata = SnapshotMetadata::default();
-    metadata
-        .merge_from_bytes(rest)
-        .map_err(|error| malformed(error.to_string()))?;
+    let metadata =
+        SnapshotMetadata::parse_from_bytes(rest).map_err(|error| malformed(error.to_string()))?;
     Ok(Compaction::from_metadata(&metadata))
 }
 

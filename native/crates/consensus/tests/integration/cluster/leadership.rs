@@ -76,19 +76,6 @@ fn a_leader_without_a_quorum_steps_down() {
 }
 
 #[test]
-fn the_host_may_override_an_election_timeout() {
-    let mut cluster = Cluster::calm(6, 3, 3);
-    cluster.core(3).set_election_timeout(10).expect("in range");
-    for id in [1, 2] {
-        cluster.core(id).set_election_timeout(19).expect("in range");
-    }
-    assert_eq!(cluster.core(1).status().election_timeout_ticks, 19);
-    assert_eq!(cluster.elect(), 3);
-    let refused = cluster.core(3).set_election_timeout(20);
-    assert!(matches!(refused, Err(CoreError::InvalidSetting { .. })));
-}
-
-#[test]
 fn election_timeouts_are_drawn_over_the_whole_range() {
     let mut seen = [false; 10];
     for seed in 0..200 {

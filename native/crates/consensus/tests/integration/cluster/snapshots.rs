@@ -132,11 +132,9 @@ fn compaction_is_idempotent_and_stops_at_applied() {
     commit_many(&mut cluster, 20);
     let core = cluster.core(1);
     let applied = core.applied();
-    let before = core.status().window_bytes;
     let first = core.compact(applied - 4).expect("compact");
     assert_eq!(first.index, applied - 4);
     assert_eq!(core.compact(3).expect("again"), first);
-    assert!(core.status().window_bytes < before);
     assert_eq!(core.status().first_index, applied - 3);
     let error = core.compact(applied + 1).expect_err("beyond applied");
     assert!(matches!(error, CoreError::OutOfOrder { .. }), "{error}");
