@@ -45,9 +45,6 @@ pub struct OpenReport {
     pub segments_durable: u32,
     /// Segments without a footer, which were read batch by batch.
     pub segments_scanned: u32,
-    /// Scanned segments that had a read error. Their unread blocks are missing until a later start
-    /// reads them.
-    pub segments_truncated: u32,
     /// Segments whose head could not be read and whose footer could.
     pub segments_headless: u32,
     /// Segments with neither a readable head nor a footer. If the head is corrupt, the contents are
@@ -61,10 +58,6 @@ pub struct OpenReport {
     pub blocks: u64,
     /// Records that had expired.
     pub expired: u64,
-    /// The number of records that a crash left only partly written.
-    pub torn: u64,
-    /// Records for which the index had no room.
-    pub index_full: u64,
 }
 
 impl OpenReport {
@@ -277,8 +270,6 @@ impl Opening<'_> {
                 }
                 let found = scan(self.disk, self.state, used)?;
                 self.report.segments_scanned += 1;
-                self.report.segments_truncated += u32::from(found.cut);
-                self.report.torn += found.torn;
                 self.state.replay(used.segment, &found.entries, self.report);
                 scanned.push((*used, found));
             }

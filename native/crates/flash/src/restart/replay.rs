@@ -69,7 +69,7 @@ impl State {
             self.index.begin(space, entry.id, born, self.now, clocks)
         });
         let Some(slot) = begun else {
-            report.index_full += 1;
+            // The index has no room for the record.
             return;
         };
         let page = self.geometry.page(segment, entry.page);

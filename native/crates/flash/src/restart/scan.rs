@@ -19,8 +19,6 @@ const HEAD_PAGES_MAX: u32 = ((HEAD_BYTES + BATCH_ENTRIES_MAX * ENTRY_BYTES) / PA
 pub(super) struct Scanned {
     /// The records that were written completely.
     pub(super) entries: Vec<Entry>,
-    /// The number of records that a crash left only partly written.
-    pub(super) torn: u64,
     /// A read failed, so the segment may hold more records.
     pub(super) cut: bool,
 }
@@ -62,11 +60,7 @@ pub(super) fn scan(disk: &mut dyn Disk, state: &State, used: &Used) -> Result<Sc
         .into_iter()
         .flat_map(|(_, entries)| entries)
         .collect();
-    let mut scanned = Scanned {
-        entries,
-        torn: 0,
-        cut,
-    };
+    let mut scanned = Scanned { entries, cut };
     keep_whole(disk, state, used, &unsure, &mut scanned)?;
     Ok(scanned)
 }
@@ -119,7 +113,8 @@ fn keep_whole(
                 Some(true) => scanned.entries.push(*entry),
                 // The record may have been acknowledged, and a later start may be able to read it.
                 None if used.kind == SegmentKind::Durable => scanned.cut = true,
-                _ => scanned.torn += 1,
+                // A crash left the record only partly written, or it is an unreadable cache block.
+                _ => {}
             }
         }
         start = end;
