@@ -1,7 +1,7 @@
 //! Measurements of the machine's raw limits, which the benchmarks use as baselines.
 use std::net::SocketAddr;
 
-use holdfast_baseline::{Peer, Probe, Waiting, copy_blocks};
+use holdfast_baseline::{Peer, Probe, Waiting, copy_blocks, fill};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
@@ -122,7 +122,7 @@ pub fn raw_copy(
 #[pyfunction]
 pub fn raw_fill(py: Python<'_>, destination: PyBuffer<u8>, seed: u64) -> PyResult<()> {
     let memory = bytes_mut(&destination)?;
-    py.detach(|| Probe::fill(memory, seed));
+    py.detach(|| fill(memory, seed));
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyList, PyTuple};
+use pyo3::types::{IntoPyDict, PyDict, PyList, PyTuple};
 
 use crate::errors::{exactly, raised, value_error};
 use crate::keys::HeldKeys;
@@ -316,11 +316,7 @@ impl Client {
 
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let counters = py.detach(|| self.native.stats()).map_err(raised)?;
-        let stats = PyDict::new(py);
-        for (name, value) in counters {
-            stats.set_item(name, value)?;
-        }
-        Ok(stats)
+        counters.into_py_dict(py)
     }
 
     fn node_stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {

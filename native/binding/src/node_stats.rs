@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_node::{Denial, NodeStats, SpaceTraffic, TierStats};
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{IntoPyDict, PyDict};
 
 pub(crate) type DenialTuple = (u32, bool, String, String, String, u64);
 
@@ -21,18 +21,11 @@ pub(crate) fn denial_tuple((denial, count): (Denial, u64)) -> DenialTuple {
 }
 
 pub(crate) fn stats_dict<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bound<'py, PyDict>> {
-    let dict = PyDict::new(py);
-    for (name, value) in &stats.counters {
-        dict.set_item(name, value)?;
-    }
+    let dict = stats.counters.iter().into_py_dict(py)?;
     for (name, value) in &stats.requests {
         dict.set_item(format!("requests_{name}"), value)?;
     }
-    let latency = PyDict::new(py);
-    for (name, buckets) in &stats.latency {
-        latency.set_item(name, buckets.as_slice())?;
-    }
-    dict.set_item("latency_us_log2", latency)?;
+    dict.set_item("latency_us_log2", &stats.latency)?;
     dict.set_item("connections", stats.connections)?;
     dict.set_item("epoch", stats.epoch)?;
     dict.set_item("granted_bytes", stats.granted_bytes)?;
@@ -83,10 +76,7 @@ pub(crate) fn stats_dict<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bo
 fn tenant_traffic<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bound<'py, PyDict>> {
     let tenants = PyDict::new(py);
     for (tenant, traffic) in &stats.tenant_traffic {
-        let values = PyDict::new(py);
-        for (name, value) in traffic.counters {
-            values.set_item(name, value)?;
-        }
+        let values = traffic.counters.into_py_dict(py)?;
         values.set_item("read_latency_us_log2", traffic.read_latency.as_slice())?;
         values.set_item("write_latency_us_log2", traffic.write_latency.as_slice())?;
         tenants.set_item(tenant, values)?;

@@ -1,7 +1,5 @@
 //! Immutable Python classes for the outputs of the Raft core.
 
-use std::sync::Arc;
-
 use holdfast_consensus::{
     CommittedEntry, Effects, EntryKind, Envelope, HardStateRecord, Snapshot, SoftState,
 };
@@ -100,7 +98,7 @@ pub struct RaftSoftState {
 
 /// One batch of work for the caller: state to persist, messages to send and entries to apply.
 #[pyclass(module = "holdfast_native", frozen)]
-pub struct RaftEffects(pub(super) Arc<Effects>);
+pub struct RaftEffects(pub(super) Effects);
 
 #[pymethods]
 impl RaftEffects {

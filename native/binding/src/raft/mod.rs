@@ -6,7 +6,7 @@ pub mod log;
 pub mod status;
 pub mod values;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use holdfast_consensus::{Change, ChangeKind, Core, CoreError, Role};
 use pyo3::exceptions::PyValueError;
@@ -119,8 +119,7 @@ impl RaftCore {
     }
 
     fn ready(&self) -> PyResult<Option<RaftEffects>> {
-        let effects = self.attempt(Core::ready)?;
-        Ok(effects.map(|effects| RaftEffects(Arc::new(effects))))
+        Ok(self.attempt(Core::ready)?.map(RaftEffects))
     }
 
     fn advance(&self, number: u64) -> PyResult<()> {

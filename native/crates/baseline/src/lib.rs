@@ -10,6 +10,6 @@ mod tuning;
 mod waiting;
 
 pub use memory::copy_blocks;
-pub use peer::Peer;
+pub use peer::{Peer, fill};
 pub use probe::Probe;
 pub use waiting::Waiting;

@@ -168,6 +168,6 @@ fn decode(bytes: &[u8; ORDER_BYTES], chunk_max: usize) -> Result<(Order, Waiting
 }
 
 /// Fills `bytes` with incompressible data that depends only on `seed`.
-pub(crate) fn fill(bytes: &mut [u8], seed: u64) {
+pub fn fill(bytes: &mut [u8], seed: u64) {
     SplitMix64::seed_from_u64(seed).fill_bytes(bytes);
 }

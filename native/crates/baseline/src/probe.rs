@@ -2,9 +2,9 @@ use std::io::Result;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use crate::Waiting;
 use crate::peer::{ORDER_BYTES, Order, encode};
 use crate::tuning::{Reader, Splicer, read_stream};
-use crate::{Waiting, peer};
 
 /// The client side of the baseline measurements: one connection to a [`crate::Peer`].
 pub struct Probe {
@@ -116,13 +116,6 @@ impl Probe {
     }
 }
 
-impl Probe {
-    /// Fills `bytes` with incompressible data that depends only on `seed`.
-    pub fn fill(bytes: &mut [u8], seed: u64) {
-        peer::fill(bytes, seed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,7 +128,7 @@ mod tests {
         std::thread::spawn(move || peer.serve());
         let mut probe = Probe::connect(address).expect("a connection");
         let mut expected = vec![0; 1 << 20];
-        Probe::fill(&mut expected, 7);
+        crate::fill(&mut expected, 7);
         let mut landed = vec![0; 1 << 20];
         for tuned in [false, true] {
             landed.fill(0);
