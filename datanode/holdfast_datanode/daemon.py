@@ -17,7 +17,7 @@ from typing import Any
 import structlog
 
 from holdfast_datanode.cluster.catch_up import catch_up
-from holdfast_datanode.cluster.knowledge import store_knowledge
+from holdfast_datanode.cluster.knowledge import load_knowledge, store_knowledge
 from holdfast_datanode.cluster.load import load_of
 from holdfast_datanode.cluster.membership import Description, Membership
 from holdfast_datanode.cluster.membership_client import MembershipClient, PeerTickets
@@ -262,6 +262,7 @@ class DataNode:
                     incarnation,
                     limits=self._limits,
                     flash_failed_file=failed,
+                    known_spaces=list(load_knowledge(directory.knowledge_file).spaces),
                     master_keys=self._master_keys,
                 )
             if not node.stats().get("flash_failed", 0):

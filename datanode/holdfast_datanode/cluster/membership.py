@@ -169,6 +169,7 @@ class Membership:
         if self.identity is not None:
             report = NodeKnowledge(node=self.identity.node, cluster_id=self.identity.cluster_id)
             report.MergeFrom(known or load_knowledge(self._directory.knowledge_file))
+            report.ClearField("spaces")
             try:
                 self._metadata.report_knowledge(report, self._deadline_ms)
             except WrongCluster:

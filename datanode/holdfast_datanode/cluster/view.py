@@ -300,6 +300,7 @@ class View:
             self._apply_tenants(view)
             self.is_recovering = view.is_recovering
             tenant_last = self.knowledge.tenant_last if self.knowledge else 0
+            existing = [*sorted(spaces.redundancies), max(view.space_last, spaces.number_max) + 1]
             self.knowledge = NodeKnowledge(
                 map=self._map_bytes,
                 view_version=view.version,
@@ -308,6 +309,7 @@ class View:
                 tenant_last=max([tenant_last, *self._tenants]),
                 pools=spaces.pools,
                 dropped_pools=self._dropped_pools,
+                spaces=() if view.is_recovering else existing,
             )
             self.assignment = assignment
             self.version = view.version

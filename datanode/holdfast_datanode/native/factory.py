@@ -23,6 +23,7 @@ def native_node(
     *,
     limits: ServingLimits,
     flash_failed_file: Path,
+    known_spaces: Sequence[int] = (),
     master_keys: Sequence[EncryptionKey] = (),
 ) -> Node:
     """Builds the native node, which does not serve yet.
@@ -55,6 +56,7 @@ def native_node(
         flash_durable_percent=flash.durable_percent,
         flash_distrusted=flash_failed_file.exists(),
         flash_failed_file=flash_failed_file,
+        flash_known_spaces=known_spaces,
         rdma=config.offers_rdma,
         rdma_device=config.rdma.device,
         rdma_traffic_class=config.rdma.traffic_class,

@@ -60,6 +60,7 @@ impl Node {
         flash_durable_only = false,
         flash_distrusted = false,
         flash_failed_file = None,
+        flash_known_spaces = None,
         flash_master_keys = None,
         rdma = false,
         rdma_device = "",
@@ -94,6 +95,7 @@ impl Node {
         flash_durable_only: bool,
         flash_distrusted: bool,
         flash_failed_file: Option<PathBuf>,
+        flash_known_spaces: Option<Vec<u32>>,
         flash_master_keys: Option<Vec<PyRef<'_, EncryptionKey>>>,
         rdma: bool,
         rdma_device: &str,
@@ -111,6 +113,7 @@ impl Node {
             durable_only: flash_durable_only,
             distrusted: flash_distrusted,
             failed_file: flash_failed_file,
+            known_spaces: flash_known_spaces.unwrap_or_default(),
             master_keys: keys_of(flash_master_keys),
         });
         let memory = (arena_bytes, extent_bytes, prefault, huge_pages);

@@ -1190,6 +1190,7 @@ class Node:
         flash_durable_only: bool = False,
         flash_distrusted: bool = False,
         flash_failed_file: str | os.PathLike[str] | None = None,
+        flash_known_spaces: Sequence[int] | None = None,
         flash_master_keys: Sequence[EncryptionKey] | None = None,
         rdma: bool = False,
         rdma_device: str = "",

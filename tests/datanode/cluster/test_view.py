@@ -245,3 +245,13 @@ def test_groups_that_come_back_after_a_split_are_the_parts_of_the_old_ones(
     fake.blocks = {(7, group, "a") for group in range(4)}
     view.apply(news(3, cluster_map([[1], [1], [2], [1]], epoch=7)))
     assert fake.blocks == {(7, group, "a") for group in (0, 1, 2)}
+
+
+def test_the_node_remembers_which_spaces_exist_unless_the_cluster_is_recovering(view):
+    told = news(1, spaces=[7, 2])
+    told.space_last = 9
+    view.apply(told)
+    assert view.knowledge.spaces == [2, 7, 10]
+    told.version, told.is_recovering = 2, True
+    view.apply(told)
+    assert not view.knowledge.spaces

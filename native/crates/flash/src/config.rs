@@ -47,6 +47,9 @@ pub struct FlashConfig {
     /// The path of a marker file on another disk. If this disk fails, the store creates the file
     /// before it reports the failure. If the file exists, the caller must set `distrusted`.
     pub failed_file: Option<PathBuf>,
+    /// The spaces that existed when the node last ran, in ascending order. Other spaces below the
+    /// last one were deleted, and are left out if the index cannot hold all spaces of the disk.
+    pub known_spaces: Vec<u32>,
     /// Whether the store is only for durable blocks. The data node then writes no cache blocks to
     /// it.
     pub durable_only: bool,
@@ -119,6 +122,7 @@ impl Default for FlashConfig {
             distrusted: false,
             durable_only: false,
             failed_file: None,
+            known_spaces: Vec::new(),
             master_keys: Vec::new(),
             admission: AdmissionConfig::default(),
             reclaim: ReclaimConfig::default(),

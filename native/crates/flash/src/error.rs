@@ -140,6 +140,12 @@ pub enum FlashError {
         /// The segment size that the store was created with, in bytes.
         found: u64,
     },
+    /// The index has no room for a durable block that is on the disk.
+    #[error(
+        "the flash store has durable blocks of more spaces than its index holds; restore the file \
+         `cluster-map` of the data directory, which lists the spaces that were not deleted"
+    )]
+    IndexFull,
     /// The index could not be reserved.
     #[error("cannot reserve address space for the index: {source}; lower blocks_max")]
     Index {

@@ -38,6 +38,8 @@ pub struct FlashSettings {
     /// A marker file, on another disk, that is created when this disk fails, so that the next start
     /// treats this disk as distrusted.
     pub failed_file: Option<PathBuf>,
+    /// See [`FlashConfig::known_spaces`].
+    pub known_spaces: Vec<u32>,
     /// Master keys, the current one first. Without any, the store is not encrypted.
     pub master_keys: Vec<Key>,
 }
@@ -72,6 +74,7 @@ impl FlashSettings {
             durable_only: self.durable_only,
             distrusted: self.distrusted,
             failed_file: self.failed_file.clone(),
+            known_spaces: self.known_spaces.clone(),
             master_keys: self.master_keys.clone(),
             admission: AdmissionConfig {
                 write_bytes_per_s: self.write_bytes_per_s,

@@ -86,11 +86,31 @@ pub(crate) fn open_state(
     disk: &mut dyn Disk,
     now: Millis,
 ) -> Result<(State, OpenReport), FlashError> {
+    // The disk still has blocks of deleted spaces, so it can have more spaces than the index holds.
+    // To make room for the durable blocks, first leave out those spaces, and then the cache too.
+    let (known, distrusted) = (&config.known_spaces[..], config.distrusted);
+    for known in [&[], known] {
+        match read_state(config, disk, now, known, distrusted) {
+            Err(FlashError::IndexFull) => {}
+            opened => return opened,
+        }
+    }
+    read_state(config, disk, now, known, true)
+}
+
+fn read_state(
+    config: &FlashConfig,
+    disk: &mut dyn Disk,
+    now: Millis,
+    known_spaces: &[u32],
+    only_durable: bool,
+) -> Result<(State, OpenReport), FlashError> {
     let (superblock, encryption, created) = find_or_create(config, disk, now / 1000)?;
     let geometry = superblock.geometry;
     let mut state = State::new(config, geometry, superblock.store, now)
         .map_err(|source| FlashError::Index { source })?;
     state.encryption = encryption;
+    state.config.known_spaces = known_spaces.to_vec();
     let mut report = OpenReport {
         created,
         store: superblock.store,
@@ -106,7 +126,7 @@ pub(crate) fn open_state(
             report: &mut report,
             rotten: Vec::new(),
         };
-        let mut used = opening.read_heads(config.distrusted)?;
+        let mut used = opening.read_heads(only_durable)?;
         opening.undo_cleaning(&mut used)?;
         opening.read_footers(&used)?;
     }
@@ -265,12 +285,13 @@ impl Opening<'_> {
             self.expect(&footers, used.len())?;
             for (used, footer) in window.iter().zip(footers) {
                 if let Some(entries) = footer {
-                    self.state.replay(used.segment, &entries, self.report);
+                    self.state.replay(used.segment, &entries, self.report)?;
                     continue;
                 }
                 let found = scan(self.disk, self.state, used)?;
                 self.report.segments_scanned += 1;
-                self.state.replay(used.segment, &found.entries, self.report);
+                self.state
+                    .replay(used.segment, &found.entries, self.report)?;
                 scanned.push((*used, found));
             }
         }

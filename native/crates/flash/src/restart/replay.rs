@@ -1,6 +1,7 @@
 use holdfast_engine::SpaceSpec;
 
 use super::OpenReport;
+use crate::FlashError;
 use crate::index::{Rank, SpaceHandle};
 use crate::layout::{Entry, SegmentKind};
 use crate::state::State;
@@ -10,8 +11,14 @@ const AHEAD: usize = 16;
 
 impl State {
     /// Replays a segment's records. The segment must be newer than all replayed segments of its
-    /// kind.
-    pub(super) fn replay(&mut self, segment: u32, entries: &[Entry], report: &mut OpenReport) {
+    /// kind. Fails if the index has no room for a durable block, because reclaim would later
+    /// overwrite a block that the index lacks.
+    pub(super) fn replay(
+        &mut self,
+        segment: u32,
+        entries: &[Entry],
+        report: &mut OpenReport,
+    ) -> Result<(), FlashError> {
         let kind = self.segments.get(segment).kind;
         let mut pages = 1;
         for chunk in entries.chunks(AHEAD) {
@@ -20,7 +27,9 @@ impl State {
             }
             for entry in chunk {
                 pages += entry.payload_pages();
-                self.replay_one(segment, kind, entry, report);
+                if !self.replay_one(segment, kind, entry, report) && kind == SegmentKind::Durable {
+                    return Err(FlashError::IndexFull);
+                }
             }
         }
         self.segments.get_mut(segment).payload_pages = pages - 1;
@@ -29,17 +38,20 @@ impl State {
         if kind == SegmentKind::Cache {
             self.advance_clock(pages);
         }
+        Ok(())
     }
 
+    /// Returns false if the index has no room for the record.
     fn replay_one(
         &mut self,
         segment: u32,
         kind: SegmentKind,
         entry: &Entry,
         report: &mut OpenReport,
-    ) {
+    ) -> bool {
         if entry.is_restamp() {
-            return self.records.apply(entry);
+            self.records.apply(entry);
+            return true;
         }
         if let Some(slot) = self.find(entry) {
             self.forget(slot);
@@ -50,13 +62,17 @@ impl State {
                 SegmentKind::Cache => self.deletions.add(entry),
                 SegmentKind::Durable => self.records.apply(entry),
             }
-            return;
+            return true;
+        }
+        let known = &self.config.known_spaces;
+        if matches!(known.binary_search(&entry.space), Err(place) if place < known.len()) {
+            return true;
         }
         let born = u64::from(entry.birth_s) * 1000;
         let ends = born + u64::from(entry.ttl_s) * 1000;
         if entry.ttl_s != 0 && ends <= self.now {
             report.expired += 1;
-            return;
+            return true;
         }
         // The time of last use is not stored, so estimate it as the latest creation time so far in
         // the log. The block's own creation time would be too early if reclaim has moved it.
@@ -64,13 +80,13 @@ impl State {
             self.replayed_birth = self.replayed_birth.max(born.min(self.now));
         }
         let rank = Rank::new(self.index.uses.time_at(self.replayed_birth), entry.position);
-        let begun = self.replay_space(kind, entry).and_then(|space| {
-            let clocks = (self.tick(), rank);
-            self.index.begin(space, entry.id, born, self.now, clocks)
-        });
-        let Some(slot) = begun else {
-            // The index has no room for the record.
-            return;
+        let Some(space) = self.replay_space(kind, entry) else {
+            return false;
+        };
+        let clocks = (self.tick(), rank);
+        let Some(slot) = self.index.begin(space, entry.id, born, self.now, clocks) else {
+            // An index with room refuses only an id that a faulty client has used in many spaces.
+            return !self.index.is_short();
         };
         let page = self.geometry.page(segment, entry.page);
         self.index.describe(slot, entry.crc, entry.write_id);
@@ -80,6 +96,7 @@ impl State {
                 self.records.add_block(entry);
             }
         }
+        true
     }
 
     /// Registers a record's space. If older records describe the space differently, they are

@@ -17,6 +17,7 @@ mod races;
 mod reclaim;
 mod records;
 mod rot;
+mod spaces;
 mod store;
 mod support;
 mod tiers;

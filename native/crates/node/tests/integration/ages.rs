@@ -37,6 +37,7 @@ fn node_over(path: &Path) -> Rig {
             durable_only: false,
             distrusted: false,
             failed_file: None,
+            known_spaces: Vec::new(),
             master_keys: Vec::new(),
         });
     })

@@ -38,6 +38,7 @@ impl Flash {
                 durable_only: false,
                 distrusted: false,
                 failed_file: None,
+                known_spaces: Vec::new(),
                 master_keys: Vec::new(),
             });
             change(config);
@@ -307,6 +308,7 @@ fn a_file_in_use_is_refused() {
         durable_only: false,
         distrusted: false,
         failed_file: None,
+        known_spaces: Vec::new(),
         master_keys: Vec::new(),
     });
     let error = holdfast_node::Node::new(config, holdfast_node::Clock::system()).err();

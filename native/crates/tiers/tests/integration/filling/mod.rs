@@ -25,6 +25,7 @@ pub fn open(flash_mib: u64, name: u32) -> FlashStore {
         durable_only: false,
         distrusted: false,
         failed_file: None,
+        known_spaces: Vec::new(),
         master_keys: Vec::new(),
     };
     let (store, _) = settings.open([1; 16], 1, NOW).expect("a store");
