@@ -38,6 +38,20 @@ def test_the_access_to_a_field_keeps_a_computed_column(sql, volume):
         assert sql(f"SELECT n, {field} FROM {rows}") == [(101, 7)]
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT 1 FROM q WHERE g > 5",
+        "SELECT count(*) + 1 FROM q HAVING count(*) > 5",
+        "SELECT count(*) FROM q LIMIT 0",
+        "SELECT count(*) FROM q WHERE q.k = p.k HAVING count(*) > 5",
+        "SELECT MAP {'a': 1} FROM q WHERE g > 5",
+    ],
+)
+def test_a_scalar_subquery_without_a_row_is_null(sql, query):
+    assert sql(f"{PAIRS} SELECT ({query}), ({query}) IS NULL FROM p") == [(None, True)] * 2
+
+
 def test_refusals_name_a_way_round(sql):
     for condition, advice in {
         "EXISTS (SELECT 1 FROM q WHERE q.k = p.k GROUP BY ROLLUP (g))": "or use a join",

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from enum import IntEnum
 
+from pyarrow import types
+
 from holdfast.errors import Unsupported
 from holdfast_gateways.sql.rewriting import conditions
 from holdfast_gateways.sql.rewriting.conversions import Conversions
@@ -88,7 +90,14 @@ class Subquery:
         self._select = self._query["body"].get("Select")
 
     def scalar(self) -> Expression:
-        return self._expression(self._relation)
+        """Returns the query's value. Without a row it is null, which DataFusion overlooks if the
+        query's column cannot be null. `nullif` marks the value as nullable."""
+        value, relation, select = self._expression(self._relation), self._relation, self._select
+        is_filtered = not select or select["having"] or select["qualify"]
+        has_row = relation.is_total and not is_filtered and Trait.LIMITED not in relation.traits
+        if has_row or value.has(types.is_null):
+            return value
+        return corrected("nullif({}, NULL)", value, kind=value.type)
 
     def _expression(self, relation: Relation) -> Expression:
         value = relation.columns[0].source if relation.columns else Expression("", None)
@@ -102,7 +111,8 @@ class Subquery:
         the one row that an aggregate yields for empty input. That case is rewritten or refused."""
         self._refuse_miscounted("EXISTS")
         if not self._is_correlated_total():
-            return composed(f"({'NOT ' * is_negated}EXISTS {{}})", [self.scalar()], BOOLEAN)
+            query = self._expression(self._relation)
+            return composed(f"({'NOT ' * is_negated}EXISTS {{}})", [query], BOOLEAN)
         if not self._select["having"]:
             raise Unsupported(
                 "a correlated EXISTS of an aggregate without GROUP BY is not supported, and would "
