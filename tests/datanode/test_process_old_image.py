@@ -81,6 +81,7 @@ def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path
         flash.unlink()
         shutil.move(tmp_path / "image", flash)
 
+        node.log_path.unlink()  # The rebuild after the loss of the disk has logged the same words.
         node.start()
         wait_for("the refusal", lambda: "need the confirmation" in node.log_path.read_text(), 60)
         assert not any(mirror.exists(DELETED, deadline=5))
