@@ -45,4 +45,8 @@ def filled(template, parts):
     """Puts the parts in the holes of a template, in both dialects."""
     rest = iter(parts)
     ours = HOLE.sub(lambda _: next(rest), template)
+    if "> * 0.1" in template and any(" / " in it for it in parts):
+        # A literal in a calculation with a division is a double, also if integers are divided.
+        rest = iter(parts)
+        return either(ours, HOLE.sub(lambda _: next(rest), template.replace("0.1", "0.1::DOUBLE")))
     return either(ours, DIFFERENCES[template].format(*parts)) if template in DIFFERENCES else ours
