@@ -27,9 +27,9 @@ pub(crate) mod sync_watch;
 
 pub(crate) use context::{Context, Scratch};
 
-/// The limit on unsent bytes in a socket's buffer. With more, the bytes would leave the CPU cache
-/// before they are read, and small responses would queue behind them.
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// The limit on unsent bytes in a socket's buffer, behind which a small response has to wait. With
+/// much less, large gets become slower.
+const UNSENT_BYTES_MAX: u32 = 1 << 20;
 /// How long a closing connection waits for its last frame to reach the peer, in milliseconds.
 const CLOSING_MS: u64 = 1000;
 
