@@ -66,7 +66,7 @@ bench-engines: install engines-vllm  ## measure a real vLLM; writes build/bench-
 # ONLY= parts to run; the figures of the others are kept. BENCH= options, as "--quick".
 .PHONY: bench-peers
 bench-peers: install build/peers.stamp  ## measure beside the peers (ONLY=); writes build/bench-peers.json
-	@$(PYTHON) -m ops.programs peers || echo "the parts that need these programs will fail"
+	@$(PYTHON) -m ops.programs peers minio rclone || echo "the parts that need these programs will fail"
 	@$(if $(filter vectors,$(or $(ONLY),vectors)),$(PYTHON) -m bench.peers.vectors.corpus)
 	@$(PYTHON) -m bench.peers $(if $(ONLY),--only $(ONLY)) $(BENCH)
 
