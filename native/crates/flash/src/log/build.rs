@@ -1,3 +1,5 @@
+use holdfast_index::Slot;
+
 use super::Log;
 use super::flights::Flight;
 use super::writer::{Stage, Writer};
@@ -34,11 +36,13 @@ impl Log {
         }
     }
 
-    /// Returns whether the next record is a new durable write that must wait until reclaim is done.
+    /// Returns whether the next record must wait. A new durable write waits for reclaim. A moved
+    /// tombstone waits to see if a newer record of its key is stored, because it would hide that.
     fn must_wait(&self, state: &State, kind: SegmentKind) -> bool {
-        kind == SegmentKind::Durable
-            && state.queues[of_kind(kind)].moves.is_empty()
-            && self.holds_back_callers(state)
+        match state.queues[of_kind(kind)].moves.front() {
+            Some(next) => newer_record(state, next).is_some() && self.is_flying(&next.entry),
+            None => kind == SegmentKind::Durable && self.holds_back_callers(state),
+        }
     }
 
     fn writers_of(&self, kind: SegmentKind) -> impl Iterator<Item = &Writer> {
@@ -151,23 +155,18 @@ impl Log {
     fn discard_dead(&mut self, state: &mut State, kind: SegmentKind) {
         while let Some(next) = state.queues[of_kind(kind)].moves.front() {
             let target = next.target;
-            let well = match target {
+            let is_obsolete = match target {
                 // The block was deleted after it was read.
-                Target::Moved(slot, page) if !state.is_at(slot, page) => true,
-                Target::MovedTombstone if !next.entry.is_restamp() => match state.find(&next.entry)
-                {
-                    // The key was appended again, and a tombstone written now would hide the new
-                    // record too.
-                    Some(slot) if state.index.record(slot).place.page().is_some() => true,
-                    // A newer record of the key is being written. The tombstone would follow it in
-                    // the log and hide it too.
-                    Some(_) if self.is_flying(&next.entry) => false,
-                    _ => return,
-                },
-                _ => return,
+                Target::Moved(slot, page) => !state.is_at(slot, page),
+                // The key was appended again, and a tombstone written now would hide that too.
+                _ => newer_record(state, next)
+                    .is_some_and(|slot| state.index.record(slot).place.page().is_some()),
             };
+            if !is_obsolete {
+                return;
+            }
             state.queues[of_kind(kind)].moves.pop_front();
-            self.settle_move(target, well);
+            self.settle_move(target, true);
         }
     }
 
@@ -264,6 +263,12 @@ fn writes_max(state: &State, kind: SegmentKind) -> u32 {
         true => configured.min(CONTENDED_WRITES_MAX),
         false => configured,
     }
+}
+
+/// Returns the slot of a block that was appended after the delete that `moved` records, if any.
+fn newer_record(state: &State, moved: &Pending) -> Option<Slot> {
+    let is_delete = moved.target == Target::MovedTombstone && !moved.entry.is_restamp();
+    is_delete.then(|| state.find(&moved.entry))?
 }
 
 fn first(queue: &Queue) -> Option<&Pending> {

@@ -339,6 +339,38 @@ fn tombstones_come_to_an_end_beside_blocks_that_stay() {
 }
 
 #[test]
+fn blocks_that_are_deleted_and_put_again_never_fill_the_store() {
+    let config = FlashConfig {
+        durable_percent: 100,
+        ..config()
+    };
+    let space = SpaceSpec {
+        block_bytes: 200_000,
+        ..spec(3)
+    };
+    for count in 41..46 {
+        let mut bed = Stepped::create(config.clone(), 10, 1);
+        let staying: Vec<u64> = (1000..1020).collect();
+        bed.put(&space, DURABLE, &staying);
+        let changing: Vec<u64> = (0..count).collect();
+        // Cleaning moves the tombstones of earlier rounds while their keys are written again.
+        for _ in 0..60 {
+            bed.put(&space, DURABLE, &changing);
+            let (_, deleted) = bed.delete(3, &changing);
+            bed.settle();
+            assert_eq!(deleted.try_recv(), Ok(Ok(())));
+        }
+        let (kept, gone) = changing.split_at(changing.len() / 2);
+        bed.put(&space, DURABLE, kept);
+        let (mut bed, _) = bed.crash(config.clone(), count);
+        for &number in staying.iter().chain(kept) {
+            bed.assert_whole(3, number, "after the rounds");
+        }
+        assert!(!bed.found(3, gone).contains(&true));
+    }
+}
+
+#[test]
 fn a_full_index_makes_the_oldest_go_as_well() {
     let few = FlashConfig {
         blocks_max: 1024,
