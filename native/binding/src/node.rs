@@ -137,9 +137,8 @@ impl Node {
             rails: rails.into_iter().flatten().map(SocketAddr::from).collect(),
             fault_injection,
         };
-        py.detach(|| Server::new(config, Clock::system()))
-            .map(Self)
-            .map_err(node_error)
+        let server = py.detach(|| Server::new(config, Clock::system()));
+        server.map(Self).map_err(node_error)
     }
 
     fn start(&self, py: Python<'_>, tcp_address: &str, unix_path: Option<PathBuf>) -> PyResult<()> {
