@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import uuid
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import grpc
@@ -101,7 +101,9 @@ class Role:
 
     def stop(self, number=signal.SIGKILL):
         if self._child.poll() is None:
-            os.kill(self.pid, number)
+            # `unshare` outlives its child for a moment, and then reports the child's exit status.
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
         return self.wait()
 
     def wait(self):
