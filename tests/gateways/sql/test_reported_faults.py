@@ -76,7 +76,7 @@ def test_the_top_rows_of_a_join_come_from_the_right_table(sql, volume):
     assert sql(f"{query} ORDER BY b.v LIMIT 1") == [(124_999, 5001)]
 
 
-def test_corrections_keep_the_names_and_types_of_columns(library):
+def test_corrections_keep_the_names_and_types_of_columns(gateway, library):
     rows = "(SELECT 1::int AS k, 2::int AS v)"
     result = library.sql(f"SELECT *, a.v * b.v, -a.v FROM {rows} a LEFT JOIN {rows} b USING (k)")
     assert result.column_names == ["k", "v", "v", "a.v * b.v", "(- a.v)"]
@@ -87,7 +87,7 @@ def test_corrections_keep_the_names_and_types_of_columns(library):
         library.sql(f"SELECT v FROM {rows} a, {rows} b")
 
 
-def test_texts_and_names_keep_their_quotes(library):
+def test_texts_and_names_keep_their_quotes(gateway, library):
     text = "a''b\\'".replace("'", "''")
     result = library.sql(f"""SELECT - -1 AS "a\"\"\"\"b", '{text}' AS "{{0}}" """)
     assert result.to_pylist() == [{'a""b': 1, "{0}": "a''b\\'"}]

@@ -53,6 +53,10 @@ class QueryBinder:
             step = self._pipe(operator, columns, level)
             columns = step.columns
             tree["pipe_operators"].append(step.tree)
+            if any(it.is_padded for it in columns):
+                items, alias, columns = From(self.expressions, level).varying(columns)
+                renaming = {"As": {"alias": alias["name"]}}
+                tree["pipe_operators"] += {"Select": {"exprs": items}}, renaming
         for cte, own_level, order in ctes:
             self._compute_once(cte, own_level, order)
         if ctes:

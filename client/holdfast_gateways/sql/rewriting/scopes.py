@@ -27,7 +27,8 @@ class Column:
     """For a column that JOIN USING names, the expression that its unqualified name refers to."""
     is_hidden: bool = False
     """Whether `*` omits this column, because JOIN USING has merged it with the other side's."""
-
+    is_padded: bool = False
+    """Whether the join that is being bound fills this column with nulls for unmatched rows."""
     alias: str = ""
     """The alias that the rewriter gave the column's table, if any. It replaces `table` in SQL."""
 

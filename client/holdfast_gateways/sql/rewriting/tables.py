@@ -15,8 +15,10 @@ from holdfast_gateways.sql.rewriting.subqueries import Place
 from holdfast_gateways.sql.sources.source import READ_BY_FIELD, plain_type
 from holdfast_gateways.sql.syntax.tree import (
     Node,
+    aliased,
     as_query,
     name_of,
+    query_tree,
     table_alias,
     variant,
     verbatim,
@@ -39,7 +41,7 @@ class From:
 
     def __init__(self, expressions: ExpressionBinder, level: Level) -> None:
         self._context, self._expressions, self._level = expressions.context, expressions, level
-        self._merges = False
+        self._needs_names = False
 
     def bind(self, items: list[Node]) -> Relation:
         trees, columns = [], list[Column]()
@@ -50,20 +52,49 @@ class From:
         return Relation(trees, columns)
 
     def _joined(self, item: Node, before: Sequence[Column]) -> Relation:
-        constraints = [variant(it["join_operator"])[1] for it in item["joins"]]
-        self._merges |= any(it and variant(it)[0] in ("Using", "Natural") for it in constraints)
+        for operator, constraint in (variant(it["join_operator"]) for it in item["joins"]):
+            merges = variant(constraint or "None")[0] in ("Using", "Natural")
+            self._needs_names |= merges or operator in _PADS_LEFT + _PADS_RIGHT
         left = self._table(item["relation"], before)
         first, joins = left.tree, []
         for join in item["joins"]:
             left = self.join(left, join, before)
             joins.append(left.tree)
+            if any(it.is_padded for it in left.columns):
+                items, alias, columns = self.varying(left.columns)
+                select = query_tree("SELECT 1")["body"]["Select"]
+                select |= {"projection": items, "from": [{"relation": first, "joins": joins}]}
+                first = query_tree("SELECT 1 FROM (SELECT 1)")["body"]["Select"]["from"][0]
+                first, joins, left = first["relation"], [], replace(left, columns=columns)
+                first["Derived"] |= {"subquery": as_query({"Select": select}), "alias": alias}
         return replace(left, tree={"relation": first, "joins": joins})
+
+    def varying(self, columns: Sequence[Column]) -> tuple[list[Node], Node, list[Column]]:
+        """Returns the select list, the alias and the columns of a query around an outer join.
+
+        DataFusion takes a column that is constant before the join to be constant after it, despite
+        its new nulls, and would neither sort nor group by it. The query hides that it was constant.
+        """
+        alias, depth, items = self._context.new_name(), self._level.depth, []
+        result = [replace(it, alias=alias, is_padded=False) for it in columns]
+        for column, moved in zip(columns, list(result), strict=True):
+            if not column.name:
+                raise Unsupported("name each column before an outer join with AS")
+            old, new = column.reference(depth).text, moved.reference(depth).text
+            text = f"CASE WHEN random() < 2 THEN {old} END" if column.is_padded else old
+            items.append(aliased(text, column.name))
+            for at, it in enumerate(result):
+                if it.merged and old in it.merged.text:
+                    merged = replace(it.merged, text=it.merged.text.replace(old, new))
+                    result[at] = replace(it, merged=merged.marked(Trait.CORRECTED))
+        return items, table_alias(alias, []), result
 
     def join(self, left: Relation, join: Node, before: Sequence[Column] = ()) -> Relation:
         right = self._table(join["relation"], [*before, *left.columns])
         operator, constraint = variant(join["join_operator"])
-        columns = [*left.columns, *right.columns]
         pads_left, pads_right = operator in _PADS_LEFT, operator in _PADS_RIGHT
+        left, right = _padded(left) if pads_left else left, _padded(right) if pads_right else right
+        columns = [*left.columns, *right.columns]
         kind, content = variant(constraint or "None")
         if kind == "On":
             condition = self._expressions.bind(content, Scope(self._level, columns), Place.FILTER)
@@ -111,27 +142,31 @@ class From:
         kind, content = variant(node)
         if kind == "NestedJoin":
             table = self._joined(content["table_with_joins"], before)
-            table = replace(table, tree={kind: content | {"table_with_joins": table.tree}})
+            tree = {kind: content | {"table_with_joins": table.tree}}
+            if not table.tree["joins"]:  # It has become a subquery, which takes no parentheses.
+                inner, query = variant(table.tree["relation"])
+                tree = {inner: query | {"alias": content["alias"] or query["alias"]}}
+            table = replace(table, tree=tree)
+            if not content["alias"]:
+                return table
         elif kind == "Derived":
             table = self._derived(content, before)
         elif kind == "UNNEST":
             table = self._unnested(content, before)
         else:
             table = self._named(node)
-        kind, content = variant(table.tree)
-        alias = content["alias"]
+        alias = variant(table.tree)[1]["alias"]
         columns = renamed(table.columns, alias) if alias else table.columns
-        table = replace(table, columns=columns)
-        return table if kind == "NestedJoin" and not alias else self._named_apart(table, before)
+        return self._named_apart(replace(table, columns=columns), before)
 
     def _named_apart(self, table: Relation, before: Sequence[Column]) -> Relation:
         """Renames the columns that have the same name as a column of an earlier table.
 
         DataFusion pushes filters through a join by column name, and could pick the wrong table. If
-        the query has USING, columns without a name get one too.
+        the query has USING or an outer join, columns without a name get one too.
         """
         taken = {it.name for it in before if it.name}
-        is_unnamed = self._merges and not all(it.table and it.name for it in table.columns)
+        is_unnamed = self._needs_names and not all(it.table and it.name for it in table.columns)
         if not is_unnamed and taken.isdisjoint(it.name for it in table.columns):
             return table
         (kind, content), new_name = variant(table.tree), self._context.new_name
@@ -184,6 +219,12 @@ class From:
         cte.is_used_in_expression |= self._level.is_in_expression
         self._level.include(cte.relation.traits, cte.depth)
         return Relation(node, cte.relation.columns, is_correlated=cte.relation.is_correlated)
+
+
+def _padded(side: Relation) -> Relation:
+    sources = (replace(it.source, is_read_by_field=False) for it in side.columns)
+    columns = [replace(it, source=next(sources), is_padded=True) for it in side.columns]
+    return replace(side, columns=columns)
 
 
 def _shared_names(left: Relation, right: Relation) -> list[str]:

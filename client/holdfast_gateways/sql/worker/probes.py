@@ -101,6 +101,9 @@ PROBES = {
         "SELECT count(a.s) = 1 AND count(b.s) = 0 FROM t b RIGHT JOIN t a ON a.n + 1 = b.n "
         "WHERE b.s IS NULL AND a.n > 0"
     ),
+    "constants in an outer join": Probe(
+        "SELECT a.n = 3 FROM t a LEFT JOIN t b ON a.s = b.s AND b.n = 3 ORDER BY b.n, a.n LIMIT 1"
+    ),
     "nulls in NOT IN": _count("t WHERE 5 NOT IN (SELECT n FROM t)", 0),
     "correlated aggregates": _count("t WHERE 0 IN (SELECT count(*) FROM t u WHERE u.n = t.n)", 1),
     "random values in WITH": Probe(
