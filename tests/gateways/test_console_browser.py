@@ -355,23 +355,26 @@ def test_an_upload_shows_its_progress_and_ends_with_its_dialog(page, local, clus
     assert volume.info().files == 0
 
 
-CLOSE_AFTER_THE_LAST_BYTE = """() => {
+CLOSE_AFTER_THE_LAST_BYTE = """(moment) => {
   const { send } = XMLHttpRequest.prototype;
   XMLHttpRequest.prototype.send = function (body) {
-    this.upload.addEventListener("load", () => document.querySelector("dialog").close());
+    const close = () => document.querySelector("dialog").close();
+    if (moment === "sent") this.upload.addEventListener("load", close);
+    else this.addEventListener("readystatechange", () => this.readyState === 4 && close());
     send.call(this, body);
   };
 }"""
 
 
-def test_a_file_that_was_sent_completely_is_not_reported_as_cancelled(page, local, cluster):
-    volume = cluster.volume("sent", create=True)
+@pytest.mark.parametrize("moment", ["sent", "answered"])
+def test_a_file_that_was_sent_completely_is_not_reported_as_cancelled(page, local, cluster, moment):
+    volume = cluster.volume(moment, create=True)
     volume.put("file", b"old")
     log_in(page, local.key)
     follow(page, "Volumes")
-    follow(page, "sent")
+    follow(page, moment)
     press(page, "Upload")
-    page.evaluate(CLOSE_AFTER_THE_LAST_BYTE)
+    page.evaluate(CLOSE_AFTER_THE_LAST_BYTE, moment)
     choose(page, {"file": bytes(12 << 20)})
     press(page, "Replace file")
     expect(page.locator("#toast")).to_have_text("file was uploaded.")

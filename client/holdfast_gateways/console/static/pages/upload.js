@@ -66,7 +66,7 @@ export function upload(volume, folder, dropped = []) {
 
   function enqueue(row, replace = "") {
     const update = (changes) => {
-      Object.assign(row, changes);
+      Object.assign(row, changes, { isUnseen: !dialog.open }); // Its close event comes later.
       drawTimer ??= setTimeout(draw, DRAW_MS); // Drawing takes longer than a small upload.
     };
     const target = { volume, path: folder + row.file.name, replace };
@@ -99,7 +99,7 @@ export function upload(volume, folder, dropped = []) {
   const input = field("Files", "files", { type: "file", multiple: true, hint: HINT, onchange });
   const dialog = show(`Upload to ${volume}/${folder}`, [input, list]);
   Object.assign(dialog, dropTarget(add)).addEventListener("close", async () => {
-    const last = rows.find((it) => it.state === "sending");
+    const last = rows.find((it) => it.state === "sending" || it.isUnseen);
     const waiting = rows.filter((it) => it.state === "waiting").length;
     if (last && last.sent < last.file.size) closing.abort();
     if (last) await queue;
