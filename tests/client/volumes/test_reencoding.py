@@ -63,7 +63,8 @@ def finish(describe):
 
 
 def kill_after_repair(local, *indices):
-    """Puts end at their write quorum, so a slow node may lack a copy until the next repair."""
+    """Puts end at their write quorum, so a slow node may lack a copy until the next repair. A node
+    that has restarted must also catch up before it serves gets without its peers."""
 
     def is_whole():
         found = local.admin.scan().summary
@@ -73,6 +74,8 @@ def kill_after_repair(local, *indices):
         local.data_nodes[indices[0]].restart()  # A new cluster map starts a repair.
         local.wait_for_nodes(len(local.data_nodes), 120)
         wait_for("the repair", is_whole, 120)
+    marks = [it.config_path.parent / "state" / "catching-up" for it in local.data_nodes]
+    wait_for("the nodes to catch up", lambda: not any(it.exists() for it in marks), 120)
     for index in indices:
         local.data_nodes[index].kill()
 
