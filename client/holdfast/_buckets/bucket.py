@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -27,6 +26,7 @@ from holdfast.errors import (
     NotFound,
     Unavailable,
 )
+from holdfast_kvstore.runtime.files import sync
 
 if TYPE_CHECKING:
     from obstore import GetOptions, ObjectMeta
@@ -341,11 +341,7 @@ class Bucket:
         """Syncs a local file and its parent directories, because obstore does not."""
         file = Path("/", self._path(key))
         for path in (file, *file.parents[: key.count("/") + 2]):
-            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+            sync(path)
 
     def delete(self, keys: str | Iterable[str]) -> None:
         """Deletes one object or many. A missing object is not an error."""

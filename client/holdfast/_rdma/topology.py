@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from holdfast._memory import cuda_driver
 from holdfast.errors import Unsupported
+from holdfast_kvstore.runtime.files import read_value
 
 SYSFS = Path("/sys")
 _NVIDIA = "0x10de"
@@ -45,8 +46,8 @@ class Topology:
         return [
             folder.name
             for folder in sorted(self._pci.glob("*"))
-            if _read(folder / "vendor") == _NVIDIA
-            and _read(folder / "class").startswith(_DISPLAY_CONTROLLER)
+            if read_value(folder / "vendor") == _NVIDIA
+            and read_value(folder / "class").startswith(_DISPLAY_CONTROLLER)
         ]
 
     def numa_node_of(self, index: int) -> int | None:
@@ -89,13 +90,6 @@ class Topology:
         if device not in self._places:
             above = device.resolve().parent.parts if device.exists() else ()
             bridges = tuple(itertools.dropwhile(lambda name: not name.startswith("pci"), above))
-            node = _read(device / "numa_node")
+            node = read_value(device / "numa_node")
             self._places[device] = bridges, int(node) if node.isdigit() else None
         return self._places[device]
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text().strip()
-    except OSError:
-        return ""

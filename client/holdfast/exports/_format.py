@@ -6,9 +6,8 @@ import base64
 import hashlib
 import json
 import stat
-from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast.errors import Corrupt, Unsupported
 from holdfast_proto import namespace_pb2 as ns
@@ -27,7 +26,6 @@ _TYPES = {
     **{bits: name for name, bits in SPECIAL_TYPES.items()},
 }
 _NUMBERS = ("mode", "uid", "gid", "mtime_ns", "atime_ns")
-_Item = TypeVar("_Item")
 
 Entry = dict[str, Any]
 """One line of a manifest."""
@@ -130,18 +128,3 @@ def attributes_of(entry: Entry) -> dict[str, Any]:
     """Returns an entry's attributes as `Volume.put` takes them."""
     xattrs = {name: base64.b64decode(value) for name, value in entry.get("xattrs", {}).items()}
     return {name: entry.get(name) for name in (*_NUMBERS, "metadata", "tags")} | {"xattrs": xattrs}
-
-
-def grouped(
-    items: Iterable[_Item], limit: int, weight: Callable[[_Item], int] = lambda _: 1
-) -> Iterator[list[_Item]]:
-    """Yields consecutive groups. Each ends with the item that takes its weight to `limit`."""
-    group, total = [], 0
-    for item in items:
-        group.append(item)
-        total += weight(item)
-        if total >= limit:
-            yield group
-            group, total = [], 0
-    if group:
-        yield group

@@ -21,7 +21,6 @@ from holdfast.exports._format import (
     Piece,
     State,
     attributes_of,
-    grouped,
 )
 from holdfast.exports._policy import check_whole_access
 from holdfast.exports._repository import Repository
@@ -29,6 +28,7 @@ from holdfast.exports._upload import PIECE_BYTES_MAX, REQUESTS_MAX
 from holdfast_kvstore.objects.export_marks import LINK_LIMITS_LEVEL, UNFINISHED_IMPORT
 from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.objects.s3_attributes import ACL
+from holdfast_kvstore.runtime.grouping import grouped
 from holdfast_kvstore.security.audit import strictness
 from holdfast_proto import namespace_pb2 as ns
 

@@ -33,7 +33,8 @@ from holdfast.errors import (
     NotFound,
     Unsupported,
 )
-from holdfast.exports._format import Entry, Piece, State, decode_state, grouped, sha256
+from holdfast.exports._format import Entry, Piece, State, decode_state, sha256
+from holdfast_kvstore.runtime.grouping import grouped
 
 _PART_BYTES = 4 << 20
 """The size of one part of a manifest, before compression."""

@@ -11,10 +11,11 @@ from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.data.reading import Layout, release_all
 from holdfast._volumes.volume import Volume
 from holdfast.errors import Corrupt, HoldfastError, NotFound
-from holdfast.exports._format import Entry, Piece, State, entry_of, grouped, sha256
+from holdfast.exports._format import Entry, Piece, State, entry_of, sha256
 from holdfast.exports._repository import Repository, data_folder
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.grouping import grouped
 from holdfast_proto import namespace_pb2 as ns
 
 REQUESTS_MAX = 8

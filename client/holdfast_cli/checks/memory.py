@@ -10,6 +10,7 @@ from holdfast import Region
 from holdfast.errors import HoldfastError
 from holdfast_cli.checks.finding import Finding, fine, note, problem
 from holdfast_cli.output.console import human_bytes
+from holdfast_kvstore.runtime.files import read_value
 from holdfast_kvstore.runtime.memory_room import (
     CONTROL_GROUPS,
     OWN_CONTROL_GROUPS,
@@ -106,7 +107,7 @@ def check_huge_pages() -> list[Finding]:
         ("huge pages", "enabled", ("always", "madvise")),
         ("huge pages, shared", "shmem_enabled", ("always", "within_size", "advise")),
     ):
-        chosen = _chosen(_text(_HUGE / name))
+        chosen = _chosen(read_value(_HUGE / name))
         if chosen in wanted:
             found.append(fine(subject, chosen))
         else:
@@ -124,10 +125,3 @@ def check_huge_pages() -> list[Finding]:
 def _chosen(text: str) -> str:
     """Returns the word in brackets, such as "madvise" for "always [madvise] never"."""
     return text.partition("[")[2].partition("]")[0]
-
-
-def _text(path: Path) -> str:
-    try:
-        return path.read_text().strip()
-    except OSError:
-        return ""

@@ -23,7 +23,7 @@ from pyiceberg.typedef import Identifier
 from holdfast.errors import ConditionFailed, FailedPrecondition
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.corrections import read_batches
-from holdfast_gateways.tables.data_files import gathered, write_data_files
+from holdfast_gateways.tables.data_files import write_data_files
 from holdfast_gateways.tables.history import main_branch
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of
@@ -38,6 +38,7 @@ from holdfast_gateways.tables.snapshots import (
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.warehouse import Warehouse, without_code
 from holdfast_gateways.tables.yielding import IN_BACKGROUND
+from holdfast_kvstore.runtime.grouping import grouped
 
 _FILES_MIN = 8
 """The fewest small files in a partition, or small manifests, that background compaction merges."""
@@ -201,7 +202,8 @@ class Compaction:
     def _buffers(self, batches: Iterable[pa.RecordBatch]) -> Iterator[tuple[pa.Table, bool]]:
         """Yields the rows of one file at a time, and whether they fill the buffer."""
         schema = schema_to_pyarrow(self._metadata.schema(), include_field_ids=False)
-        for held in gathered((batch.cast(schema) for batch in batches), self._buffer_bytes):
+        converted = (batch.cast(schema) for batch in batches)
+        for held in grouped(converted, self._buffer_bytes, lambda it: it.nbytes):
             yield pa.Table.from_batches(held), sum(it.nbytes for it in held) >= self._buffer_bytes
 
     def _writing(self, spec_id: int, is_full: bool) -> TableMetadata:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -58,19 +58,6 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
     }
     metadata = metadata.model_copy(update={"properties": metadata.properties | own})
     return write_files(metadata, rows, io)
-
-
-def gathered(batches: Iterable[pa.RecordBatch], size: int) -> Iterator[list[pa.RecordBatch]]:
-    """Yields the batches in lists of at least `size` bytes. Only the last list may be smaller."""
-    held, held_bytes = [], 0
-    for batch in batches:
-        held.append(batch)
-        held_bytes += batch.nbytes
-        if held_bytes >= size:
-            yield held
-            held, held_bytes = [], 0
-    if held:
-        yield held
 
 
 def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:

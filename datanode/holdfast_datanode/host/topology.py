@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from holdfast_kvstore.runtime.files import read_value
+
 
 def device_number(path: Path) -> int:
     """Returns the block device that `path` is, or that holds it. A file need not exist yet."""
@@ -38,18 +40,18 @@ class Topology:
 
     def numa_node(self, path: Path) -> int | None:
         """Returns the NUMA node of the drives under `path`, or None unless they all share one."""
-        found = {_read(file) for drive in self.drives(path) for file in _numa_files(drive)}
+        found = {read_value(file) for drive in self.drives(path) for file in _numa_files(drive)}
         text = found.pop() if len(found) == 1 else ""
         return int(text) if text.isdigit() else None
 
     def online_cores(self) -> frozenset[int]:
-        return parse_cores(_read(self.sysfs / "devices/system/cpu/online"))
+        return parse_cores(read_value(self.sysfs / "devices/system/cpu/online"))
 
     def cores(self, numa_node: int) -> frozenset[int]:
-        return parse_cores(_read(self.sysfs / f"devices/system/node/node{numa_node}/cpulist"))
+        return parse_cores(read_value(self.sysfs / f"devices/system/node/node{numa_node}/cpulist"))
 
     def memory_bytes(self, numa_node: int) -> int | None:
-        words = _read(self.sysfs / f"devices/system/node/node{numa_node}/meminfo").split()
+        words = read_value(self.sysfs / f"devices/system/node/node{numa_node}/meminfo").split()
         return int(words[words.index("MemTotal:") + 1]) * 1024 if "MemTotal:" in words else None
 
     def in_physical_order(self, cores: Iterable[int]) -> list[int]:
@@ -57,7 +59,7 @@ class Topology:
 
         def position(core: int) -> tuple[int, int]:
             file = self.sysfs / f"devices/system/cpu/cpu{core}/topology/thread_siblings_list"
-            return min(parse_cores(_read(file)), default=core), core
+            return min(parse_cores(read_value(file)), default=core), core
 
         return sorted(cores, key=position)
 
@@ -77,10 +79,3 @@ def _numa_files(drive: Path) -> list[Path]:
             return [folder / "numa_node"]
     # With NVMe multipath, the parent is a virtual subsystem that links to its controllers.
     return list(drive.parent.glob("nvme*/numa_node"))
-
-
-def _read(file: Path) -> str:
-    try:
-        return file.read_text().strip()
-    except OSError:
-        return ""

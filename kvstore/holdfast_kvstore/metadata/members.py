@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from contextlib import suppress
 from threading import Lock
 
 from holdfast_kvstore.errors import InvalidArgument
@@ -89,17 +90,10 @@ class Members:
         """
         with self._lock:
             for address in addresses:
-                is_new = address not in self._addresses and len(self._addresses) < MEMBERS_MAX
-                if is_new and _is_address(address):
-                    self._addresses.append(address)
-
-
-def _is_address(address: str) -> bool:
-    try:
-        check_address(address)
-    except InvalidArgument:
-        return False
-    return True
+                if address not in self._addresses and len(self._addresses) < MEMBERS_MAX:
+                    with suppress(InvalidArgument):
+                        check_address(address)
+                        self._addresses.append(address)
 
 
 def check_address(address: str) -> None:

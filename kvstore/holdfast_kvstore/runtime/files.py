@@ -1,10 +1,18 @@
-"""Syncs and replaces files, and raises the limit on open files."""
+"""Reads, syncs and replaces files, and raises the limit on open files."""
 
 from __future__ import annotations
 
 import os
 import resource
 from pathlib import Path
+
+
+def read_value(path: Path) -> str:
+    """Returns the stripped text of a kernel file, or "" if it cannot be read."""
+    try:
+        return path.read_text().strip()
+    except OSError:
+        return ""
 
 
 def sync(path: Path) -> None:

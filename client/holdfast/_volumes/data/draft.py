@@ -6,7 +6,8 @@ from typing import Any
 
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Range, Reader
-from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer, check_size
+from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
+from holdfast_kvstore.namespace.rules import check_file_size
 from holdfast_kvstore.objects.extents import FileExtent, clip, splice
 from holdfast_proto import namespace_pb2 as ns
 
@@ -39,7 +40,7 @@ class Draft:
         return nbytes
 
     def truncate(self, size: int) -> None:
-        check_size(size)
+        check_file_size(size)
         self._end_run()
         self._extents, self.size = clip(self._extents, 0, size), size
 
@@ -69,7 +70,7 @@ class Draft:
         unmoved = sum(it.length for it in self._extents if it.offset == it.slice_offset)
         if unmoved == self.size == self._streamed_bytes:
             return self._stream.commit()
-        check_size(self.size)
+        check_file_size(self.size)
         with self._new_stream() as ordered:
             for start in range(0, self.size, STREAM_BUFFER_BYTES):
                 ordered.write(self.read(start, min(self.size, start + STREAM_BUFFER_BYTES)))

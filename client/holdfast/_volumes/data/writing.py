@@ -17,8 +17,9 @@ from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.slice_leases import RENEW_AT, SliceLease, now_s
 from holdfast._volumes.spares import refill
 from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast_kvstore.namespace.rules import check_file_size
 from holdfast_kvstore.objects.extents import FileExtent
-from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, INLINE_BYTES_MAX
+from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX
 from holdfast_kvstore.objects.slices import slice_id_of, write_key
 from holdfast_proto import namespace_pb2 as ns
 
@@ -69,7 +70,7 @@ class Writer:
                     operation.inline = data
                     continue
                 memory = large[index] = Memory(data)
-                check_size(operation.offset + len(memory.view))
+                check_file_size(operation.offset + len(memory.view))
                 if _fits_inline(operation, len(memory.view)):
                     operation.inline = bytes(memory.view[:])
                     large.pop(index).close()
@@ -86,7 +87,7 @@ class Writer:
     def stage(self, operation: ns.WriteOperation, data: Any) -> SliceLease:
         """Stores data and adds its slices to `operation`. Keep the returned lease until commit."""
         with Memory(data) as memory:
-            check_size(len(memory.view))
+            check_file_size(len(memory.view))
             lease = self.namespace.slice_leases.hold((), now_s())
             try:
                 if memory.view and (failed := self._store([operation], {0: memory}, lease)):
@@ -286,7 +287,7 @@ class Stream(Closing):
     def _allocate(self, lengths: list[int], added_bytes: int) -> Sequence[bytes]:
         """Allocates slices under the stream's slice lease, and returns their write secrets."""
         size, began_s = self._sent_bytes + added_bytes, now_s()
-        check_size(self._operation.offset + size)
+        check_file_size(self._operation.offset + size)
         request = self._slicing.allocation(self._operation, lengths, size)
         secrets = checked(self._writer.namespace.allocate(self._lease, [request])[0]).slices
         if not self._lease.slices:
@@ -318,11 +319,3 @@ def _is_stream(data: Any) -> bool:
 def _fits_inline(operation: ns.WriteOperation, nbytes: int) -> bool:
     may_be_inline = operation.kind in (_Kind.PUT, _Kind.WRITE)
     return not nbytes or (may_be_inline and operation.offset + nbytes <= INLINE_BYTES_MAX)
-
-
-def check_size(nbytes: int) -> None:
-    """Raises InvalidArgument if no file can be so large."""
-    if nbytes > FILE_BYTES_MAX:
-        raise InvalidArgument(
-            f"the file would have {nbytes} bytes, and the limit is {FILE_BYTES_MAX} (1 TiB)"
-        )

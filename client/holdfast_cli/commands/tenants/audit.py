@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -30,6 +29,7 @@ from holdfast_cli.output.console import (
     table,
     until_pipe_closes,
 )
+from holdfast_kvstore.runtime.files import replace_file
 from holdfast_kvstore.security.audit import OUTCOMES, Category
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_kvstore.settings.units import parse_duration
@@ -201,12 +201,8 @@ def _read_checkpoint(path: Path) -> str | None:
 
 
 def _write_checkpoint(path: Path, text: str) -> None:
-    partial = path.with_name(f"{path.name}.partial")
     try:
-        with partial.open("w") as file:
-            print(text, file=file, flush=True)
-            os.fsync(file.fileno())
-        partial.replace(path)
+        replace_file(path, path.with_name(f"{path.name}.partial"), f"{text}\n".encode())
     except OSError as error:
         raise InvalidArgument(f"cannot write checkpoint {path}: {error.strerror}") from None
 

@@ -28,8 +28,8 @@ from holdfast_gateways.sql.worker.row_changes import attempts, change_rows, kept
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.corrections import iceberg_schema, table_of
-from holdfast_gateways.tables.data_files import gathered
 from holdfast_gateways.tables.maintenance import maintain_table
+from holdfast_kvstore.runtime.grouping import grouped
 from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
 _NOTHING_TO_DO: dict[str, type[Exception]] = {
@@ -220,7 +220,7 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
     def groups() -> Iterator[pa.Table]:
         nonlocal count
         group_bytes = min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16)
-        for batches in gathered(query.batches(schema), group_bytes):
+        for batches in grouped(query.batches(schema), group_bytes, lambda it: it.nbytes):
             count += sum(map(len, batches))
             yield pa.Table.from_batches(batches)
 

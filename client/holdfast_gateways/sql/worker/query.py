@@ -30,7 +30,7 @@ from holdfast_gateways.sql.syntax.tokens import tokens_of
 from holdfast_gateways.sql.syntax.tree import parsed, walk
 from holdfast_gateways.sql.worker import plans
 from holdfast_gateways.sql.worker.planner import Planner
-from holdfast_gateways.tables.data_files import gathered
+from holdfast_kvstore.runtime.grouping import grouped
 
 _HELD_BYTES_MAX = 4 << 20
 _TABLE_FUNCTIONS = ("generate_series", "range", "vector_search")
@@ -260,4 +260,4 @@ class Query:
 def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:
     """Runs a frame, and buffers its first rows: until a row is sent, a retry is still possible."""
     batches = (batch.to_pyarrow() for batch in frame.execute_stream())
-    return chain(next(gathered(batches, _HELD_BYTES_MAX), []), batches)
+    return chain(next(grouped(batches, _HELD_BYTES_MAX, lambda it: it.nbytes), []), batches)

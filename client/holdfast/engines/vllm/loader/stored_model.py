@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import posixpath
 import re
 import tempfile
@@ -19,6 +18,7 @@ from holdfast import Cluster, Entry, PinnedFile, Volume
 from holdfast.engines.vllm.loader.header import Header, read_header
 from holdfast.engines.vllm.loader.url import ModelUrl
 from holdfast.errors import ConditionFailed, Corrupt, InvalidArgument, NotFound
+from holdfast_kvstore.runtime.files import sync
 
 SAFETENSORS = ".safetensors"
 _INDEX = ".safetensors.index.json"
@@ -190,7 +190,5 @@ class StoredModel:
 def _write_durably(path: Path, content: bytes) -> None:
     """Writes and syncs a file. Later starts trust the folder, so it must survive a crash intact."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    with path.open("wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
+    path.write_bytes(content)
+    sync(path)
