@@ -20,6 +20,7 @@ from holdfast_gateways.sql.syntax.statements import ACTION, ALL_COLUMNS
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.syntax.tree import (
     Node,
+    derived_table,
     expression_sql,
     name_of,
     query_tree,
@@ -205,8 +206,7 @@ def _alias_of(table: Node) -> str:
 def _with_marker(source: Node) -> Node:
     """Adds a column that is null only where an outer join has found no row of the source."""
     rows = select_sql(f"*, true AS {quoted(_HAS_SOURCE)}", [{"relation": source, "joins": []}])
-    derived = query_tree(f"SELECT 1 FROM ({rows})")["body"]["Select"]["from"][0]["relation"]
-    return {"Derived": derived["Derived"] | {"alias": table_alias(_alias_of(source), [])}}
+    return derived_table(query_tree(rows), table_alias(_alias_of(source), []))
 
 
 def _outer(column: Column) -> str:

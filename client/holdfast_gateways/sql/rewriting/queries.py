@@ -162,7 +162,8 @@ class QueryBinder:
 
     def _select(self, node: Node, level: Level, wanted: Wanted) -> tuple[Relation, Scope]:
         """Returns the corrected SELECT, and the scope in which its ORDER BY is bound."""
-        expressions, tables = self.expressions, From(self.expressions, level).bind(node["from"])
+        expressions = self.expressions
+        tables = From(expressions, level).bind(node["from"], node["selection"])
         kind, grouping = variant(node["group_by"])
         windows = {name_of(name): it for name, it in node["named_window"]}
         is_grouped = kind == "All" or bool(grouping[0])

@@ -17,11 +17,14 @@ from holdfast_gateways.sql.syntax.tree import (
     Node,
     aliased,
     as_query,
+    derived_table,
     name_of,
     query_tree,
+    select_sql,
     table_alias,
     variant,
     verbatim,
+    walk,
 )
 
 _PADS_LEFT = ("Right", "RightOuter", "FullOuter")
@@ -43,31 +46,47 @@ class From:
         self._context, self._expressions, self._level = expressions.context, expressions, level
         self._needs_names = False
 
-    def bind(self, items: list[Node]) -> Relation:
+    def bind(self, items: list[Node], where: Node = None) -> Relation:
         trees, columns = [], list[Column]()
         for item in items:
-            joined = self._joined(item, columns)
+            joined = self._joined(item, columns, where)
             trees.append(joined.tree)
             columns += joined.columns
         return Relation(trees, columns)
 
-    def _joined(self, item: Node, before: Sequence[Column]) -> Relation:
+    def _joined(self, item: Node, before: Sequence[Column], where: Node = None) -> Relation:
         for operator, constraint in (variant(it["join_operator"]) for it in item["joins"]):
             merges = variant(constraint or "None")[0] in ("Using", "Natural")
             self._needs_names |= merges or operator in _PADS_LEFT + _PADS_RIGHT
         left = self._table(item["relation"], before)
         first, joins = left.tree, []
-        for join in item["joins"]:
+        for done, join in enumerate(item["joins"], 1):
             left = self.join(left, join, before)
             joins.append(left.tree)
             if any(it.is_padded for it in left.columns):
                 items, alias, columns = self.varying(left.columns)
                 select = query_tree("SELECT 1")["body"]["Select"]
                 select |= {"projection": items, "from": [{"relation": first, "joins": joins}]}
-                first = query_tree("SELECT 1 FROM (SELECT 1)")["body"]["Select"]["from"][0]
-                first, joins, left = first["relation"], [], replace(left, columns=columns)
-                first["Derived"] |= {"subquery": as_query({"Select": select}), "alias": alias}
+                later = [variant(it["join_operator"])[0] for it in item["joins"][done:]]
+                if where and not any(it.startswith(("Right", "Full")) for it in later):
+                    select["selection"] = verbatim(self._early_filter(where, left.columns))
+                first = derived_table(as_query({"Select": select}), alias)
+                joins, left = [], replace(left, columns=columns)
         return replace(left, tree={"relation": first, "joins": joins})
+
+    def _early_filter(self, where: Node, columns: Sequence[Column]) -> str:
+        """Returns the part of WHERE that needs only `columns`, for the optimizer to push down."""
+        (kind, content), scope = variant(where), Scope(Level(self._level.depth), columns)
+        if kind == "BinaryOp" and content["op"] == "And":
+            return " AND ".join(
+                self._early_filter(content[it], columns) for it in ("left", "right")
+            )
+        names = ({name: it} for name, it in walk(where) if name.endswith("Identifier"))
+        has_query = any(name == "body" for name, _ in walk(where))
+        if has_query or not all(self._expressions.bind(it, scope).type for it in names):
+            return "true"
+        bound = self._expressions.bind(where, scope, Place.CONJUNCT)
+        return "true" if Trait.RANDOM in bound.traits else bound.text
 
     def varying(self, columns: Sequence[Column]) -> tuple[list[Node], Node, list[Column]]:
         """Returns the select list, the alias and the columns of a query around an outer join.
@@ -140,15 +159,13 @@ class From:
     def _table(self, node: Node, before: Sequence[Column]) -> Relation:
         """Binds one table of FROM, which is correlated if it uses columns of an outer query."""
         kind, content = variant(node)
-        if kind == "NestedJoin":
+        if kind == "NestedJoin" and not content["alias"]:
             table = self._joined(content["table_with_joins"], before)
             tree = {kind: content | {"table_with_joins": table.tree}}
-            if not table.tree["joins"]:  # It has become a subquery, which takes no parentheses.
-                inner, query = variant(table.tree["relation"])
-                tree = {inner: query | {"alias": content["alias"] or query["alias"]}}
-            table = replace(table, tree=tree)
-            if not content["alias"]:
-                return table
+            return replace(table, tree=tree if table.tree["joins"] else table.tree["relation"])
+        if kind == "NestedJoin":  # As a subquery, it has the merged keys of USING.
+            query = query_tree(select_sql("*", [content["table_with_joins"]]))
+            table = self._derived(derived_table(query, content["alias"])["Derived"], before)
         elif kind == "Derived":
             table = self._derived(content, before)
         elif kind == "UNNEST":

@@ -117,6 +117,12 @@ def select_sql(items: str, tables: list[Node]) -> str:
     return printed({"Query": query})
 
 
+def derived_table(query: Node, alias: Node) -> Node:
+    """Returns the table `(query) AS alias`."""
+    table = query_tree("SELECT 1 FROM (SELECT 1)")["body"]["Select"]["from"][0]["relation"]
+    return {"Derived": table["Derived"] | {"subquery": query, "alias": alias}}
+
+
 def query_tree(sql: str) -> Node:
     """Returns the tree of a query that is known to be valid."""
     return sqloxide.parse_sql(sql, "generic")[0]["Query"]

@@ -84,5 +84,6 @@ class Planner:
         names = frame.schema().names
         if not rewritten.has_own_names or any(GENERATED in it for it in names):
             with suppress(Exception):  # The original statement may be invalid without corrections.
-                return list(self.statement(self._statement.sql).schema().names)
+                if len(given := self.statement(self._statement.sql).schema().names) == len(names):
+                    return list(given)
         return [it.partition(GENERATED)[0] for it in names]
