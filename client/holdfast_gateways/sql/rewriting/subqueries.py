@@ -24,6 +24,7 @@ from holdfast_gateways.sql.syntax.tree import (
     Node,
     aliased,
     as_query,
+    derived_table,
     name_of,
     printed,
     query_tree,
@@ -58,12 +59,10 @@ def projected(relation: Relation, expressions: Sequence[Expression]) -> Relation
     """Wraps a query in a SELECT of `expressions`, which refer to its `numbered_columns`."""
     if not any(Trait.CORRECTED in it.traits for it in expressions):
         return relation
-    select = query_tree("SELECT 1 FROM (SELECT 1)")["body"]["Select"]
+    select = query_tree("SELECT 1 FROM t")["body"]["Select"]
     names = [f"#{number}" for number in range(len(relation.columns))]
-    select["from"][0]["relation"]["Derived"] |= {
-        "subquery": as_query(relation.tree),
-        "alias": table_alias("#query", names),
-    }
+    table = derived_table(as_query(relation.tree), table_alias("#query", names))
+    select["from"][0]["relation"] = table
     columns = [
         Column((), column.name, it)
         for column, it in zip(relation.columns, expressions, strict=True)

@@ -239,8 +239,10 @@ class From:
 
 
 def _padded(side: Relation) -> Relation:
-    sources = (replace(it.source, is_read_by_field=False) for it in side.columns)
-    columns = [replace(it, source=next(sources), is_padded=True) for it in side.columns]
+    columns = [
+        replace(it, source=replace(it.source, is_read_by_field=False), is_padded=True)
+        for it in side.columns
+    ]
     return replace(side, columns=columns)
 
 
