@@ -20,6 +20,8 @@ _log = structlog.get_logger(__name__)
 _DEADLINE_S = 1.0
 """The time limit for asking all peers, per storage class. The node stays marked down meanwhile."""
 _PEER_DEADLINE_MS = 250
+_DOWN_PATIENCE = 10
+"""The factor on both limits for cache blocks, if the node is marked down already."""
 
 
 def catch_up(node: NativeNode, view: View, fetch_ticket: Callable[[], meta_pb2.Ticket]) -> None:
@@ -50,12 +52,14 @@ def catch_up(node: NativeNode, view: View, fetch_ticket: Callable[[], meta_pb2.T
                 "dropped durable blocks that were deleted while this node was away",
                 blocks=dropped,
             )
-    ends_at_s = time.monotonic() + _DEADLINE_S
+    is_up = any(it.id == view.node and it.is_asked for it in map_.nodes)
+    patience = 1 if is_up else _DOWN_PATIENCE
+    ends_at_s, peer_ms = time.monotonic() + patience * _DEADLINE_S, patience * _PEER_DEADLINE_MS
     for peer in co_owners(map_, view.node):
         if time.monotonic() >= ends_at_s:
             return
         try:
-            dropped = node.catch_up(peer.tcp_address, peer.id, ticket, _PEER_DEADLINE_MS)
+            dropped = node.catch_up(peer.tcp_address, peer.id, ticket, peer_ms)
         except NativeError as error:
             _log.warning("failed to catch up on missed deletes", peer=peer.id, error=str(error))
             continue

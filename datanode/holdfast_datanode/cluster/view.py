@@ -32,6 +32,8 @@ _WRAPS = 2
 """The number of passes over the index to drop a group's blocks. The release worker shares the
 cursor, so the first pass can start in the middle. Only the second is sure to be complete."""
 _log = structlog.get_logger(__name__)
+_SINGLE_HOLDERS = 2
+"""A cache block without redundancy is on its owner, or on the next one, which stands in for it."""
 _DROPPED_POOLS_MAX = 4096
 _NUMBERS_SKIPPED_MAX = 4_096
 _NO_TENANT = meta_pb2.TenantInfo()
@@ -73,12 +75,14 @@ class Spaces:
         return max(self.redundancies, default=0)
 
     @cached_property
-    def places(self) -> tuple[int, frozenset[int]]:
-        """The largest owner count of any space, and the stripe widths of erasure-coded spaces."""
+    def places(self) -> tuple[int, int, frozenset[int]]:
+        """The largest owner count of any space, the same with stand-ins, and the stripe widths of
+        erasure-coded spaces."""
         known = [_parse(text) for text in {self.redundancies[number] for number in self.terms}]
         has_unknown = len(self.terms) < len(self.redundancies)
         most = LIMITS.owners_max if has_unknown else max((it.owners for it in known), default=1)
-        return most, frozenset(each.owners for each in known if each.is_erasure_coded)
+        holders = max(most, _SINGLE_HOLDERS) if len(self.durable) < len(self.terms) else most
+        return most, holders, frozenset(each.owners for each in known if each.is_erasure_coded)
 
     @cached_property
     def pools(self) -> list[ReportedPool]:
@@ -211,7 +215,7 @@ class View:
         self.map: ClusterMap | None = None
         self._map_bytes = b""
         self._owners_max = 0
-        self._places: tuple[int, frozenset[int]] | None = None
+        self._places: tuple[int, int, frozenset[int]] | None = None
         self.assignment: Assignment | None = None
         self._spaces = Spaces()
         self._space_number_max = 0
@@ -318,10 +322,10 @@ class View:
             listener()
 
     def _next_assignment(self, view: meta_pb2.NodeView, spaces: Spaces) -> Assignment | None:
-        owners, cut_owners = spaces.places
+        owners, holders, cut_owners = spaces.places
         # Never lower this number. After the space with the most owners is deleted, a similar one
         # can be created. Its blocks can arrive before its view, and must not be dropped as stale.
-        self._owners_max = max(self._owners_max, owners)
+        self._owners_max = max(self._owners_max, holders)
         if (view.map or view.map_delta) and view.epoch > self.epoch:
             data = view.map or patch_map(self._map_bytes, view.map_delta)
             self.map, self._map_bytes = decode_map(data), data

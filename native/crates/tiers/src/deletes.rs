@@ -18,14 +18,30 @@ impl TieredStore {
         out: &mut [bool],
         done: DeleteDone,
     ) {
+        let written_by = self.written_by(space, ids, now);
+        self.delete_logged(space, (ids, &written_by), now, out, done);
+    }
+
+    /// As [`Self::delete`], with the write id that each tombstone names. After a restart,
+    /// [`Self::take_deletions`] returns those that name one.
+    ///
+    /// # Panics
+    /// Panics if `out` and `ids` differ in length.
+    pub fn delete_logged(
+        &self,
+        space: u32,
+        (ids, written_by): (&[BlockId], &[Option<u32>]),
+        now: Millis,
+        out: &mut [bool],
+        done: DeleteDone,
+    ) {
         let Some(tier) = self.tier() else {
             self.memory().delete(space, ids, out);
             return done(Ok(()));
         };
         let mut on_flash = vec![false; ids.len()];
         let order = tier.order.lock();
-        let written_by = self.written_by(space, ids, now).into_iter();
-        let written_by: Vec<u32> = written_by.map(Option::unwrap_or_default).collect();
+        let written_by: Vec<u32> = written_by.iter().map(|it| it.unwrap_or(0)).collect();
         let now = tier.time(now);
         // Delete from flash first. A concurrent read checks flash before it commits its block to
         // memory, so it cannot bring the block back.

@@ -12,6 +12,13 @@ pub const EXISTS_PREFETCHES: u32 = 2;
 /// Argument of an `Exists` that prefetches the blocks from flash, up to the first missing one.
 pub const EXISTS_MATCHES: u32 = 3;
 
+/// Returns the argument of a `Delete` that could not be sent to `node`. The other holders log it in
+/// place of a write id, and `node` then drops the block whichever write it has.
+#[must_use]
+pub fn missed_by(node: u64) -> u32 {
+    !(node as u32)
+}
+
 /// Argument of a node's `Get` that makes the peer verify the checksums of its in-memory blocks, and
 /// drop corrupt ones, before it sends them.
 pub const GET_CHECKED: u32 = 1;

@@ -33,7 +33,7 @@ pub use hello::{
 };
 pub use keys::{
     BlockAnswer, EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_TOUCHES, GET_CHECKED, GetAnswer,
-    KeysRequest, PinRequest, StatAnswer, StatEntry, bitmap_get, bitmap_set,
+    KeysRequest, PinRequest, StatAnswer, StatEntry, bitmap_get, bitmap_set, missed_by,
 };
 pub use listing::{LIST_DELETED, ListAnswer, ListRequest, ListedBlock};
 pub use probe::{

@@ -28,3 +28,6 @@ pub const HELLO_DEADLINE_MS: u32 = 5_000;
 pub const MESSAGE_BYTES_MAX: usize = 1024;
 /// The maximum number of additional addresses (rails) that a node may announce.
 pub const RAILS_MAX: u32 = 15;
+/// The owners that may hold a cache block without redundancy: the first owner of its group, and the
+/// second, which is the *stand-in* that takes the puts while the first cannot be reached.
+pub const SINGLE_HOLDERS: u8 = 2;

@@ -2,10 +2,12 @@
 //!
 //! **Reads** (get, exists, stat, pin): any hit makes the key a hit. Otherwise the most severe
 //! status wins, in this order: cancelled, timed out, unreachable, not owner, busy, refused,
-//! corrupt, miss. A key is thus a *miss* only if every node that may hold the block reported one.
+//! corrupt, miss. But once a node has reported a miss, unreachable nodes do not count: a large
+//! cluster always has one, and callers take *unreachable* for an outage.
 //!
-//! **Puts** go to every owner. A replica is *lost* if it could not be tried: the node is down, no
-//! longer owns the group, or the deadline passed before anything was sent. The others were *tried*.
+//! **Puts** go to every owner, or to the stand-in of a block's only owner. A replica is *lost* if
+//! it could not be tried: the node is down, no longer owns the group, or the deadline passed before
+//! anything was sent. The others were *tried*.
 //!
 //! | tried replicas | result |
 //! |---|---|
@@ -71,6 +73,22 @@ impl Seen {
             Miss,
         ];
         self.most_severe(&order, Unreachable)
+    }
+
+    /// As `read`, for a cache block.
+    pub(crate) fn cache_read(self) -> KeyStatus {
+        match self.has(KeyStatus::Miss) {
+            true => Self(self.0 & !(1 << KeyStatus::Unreachable as u8)).read(),
+            false => self.read(),
+        }
+    }
+
+    /// Whether no node has declined a put: those that lack the block could not be reached.
+    pub(crate) fn has_no_refusal(self) -> bool {
+        use KeyStatus::{Busy, Corrupt, Full, NotOwner, Refused};
+        ![Busy, Corrupt, Full, NotOwner, Refused]
+            .into_iter()
+            .any(|it| self.has(it))
     }
 
     pub(crate) fn put(self) -> KeyStatus {

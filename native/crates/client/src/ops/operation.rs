@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use holdfast_sync::Condvar;
+use holdfast_wire::limits::SINGLE_HOLDERS;
 use holdfast_wire::{BlockId, KeyStatus, StatEntry, WriteKey};
 
 use crate::cluster::map::ClusterMap;
@@ -105,6 +106,9 @@ pub(crate) struct KeyState {
     /// - the client closed the connection of the key's put, and the node may not know yet, or
     /// - an owner of a striped block was busy or did not complete its handshake.
     pub cut: bool,
+    /// Whether a holder failed during this try of a put or delete, so that the next try differs: a
+    /// put goes to the stand-in, and a delete names the holder that has missed it.
+    pub has_lost_holder: bool,
     pub seen: Seen,
 }
 
@@ -318,7 +322,28 @@ impl Running {
     /// Whether only one node can have each key, so that a miss there is final.
     #[inline]
     pub(crate) fn has_one_candidate(&self) -> bool {
-        self.copies == 1 && !self.map.has_previous() && self.durable.is_none()
+        self.holders() == 1 && !self.map.has_previous() && self.durable.is_none()
+    }
+
+    /// Whether a block has one copy, which is on the second owner if the first was away.
+    #[inline]
+    pub(crate) fn has_stand_in(&self) -> bool {
+        self.copies == 1 && self.durable.is_none() && self.map.nodes.len() > 1
+    }
+
+    /// Whether the candidate with this ordinal is the stand-in, which seldom has the block.
+    #[inline]
+    pub(crate) fn is_stand_in(&self, ordinal: usize) -> bool {
+        ordinal == 1 && self.has_stand_in() && self.map.width > 1
+    }
+
+    /// The number of owners that may hold a block.
+    #[inline]
+    pub(crate) fn holders(&self) -> usize {
+        match self.has_stand_in() {
+            true => SINGLE_HOLDERS.into(),
+            false => self.copies,
+        }
     }
 
     /// Returns candidate number `ordinal` for a key, in the form of [`ClusterMap::candidate`].
@@ -326,7 +351,7 @@ impl Running {
     pub(crate) fn candidate(&self, key: u32, ordinal: usize) -> Option<Option<u64>> {
         match &self.durable {
             Some(call) => call.source(key, ordinal),
-            None => (self.map).candidate(&self.ids[key as usize], self.copies, ordinal),
+            None => (self.map).candidate(&self.ids[key as usize], self.holders(), ordinal),
         }
     }
 
@@ -371,7 +396,8 @@ impl Running {
         match self.kind {
             OperationKind::Put => seen.put(),
             OperationKind::Delete => seen.delete(),
-            _ => seen.read(),
+            _ if self.durable.is_some() => seen.read(),
+            _ => seen.cache_read(),
         }
     }
 

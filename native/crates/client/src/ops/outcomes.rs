@@ -2,7 +2,7 @@
 
 use holdfast_wire::{KeyStatus, Stamp};
 
-use super::operation::Running;
+use super::operation::{OperationKind, Running};
 use super::request::Request;
 use super::routing::Target;
 use crate::connection::pool::{ConnectionPool, Interrupted};
@@ -27,7 +27,7 @@ impl Running {
                 }
                 self.record_chunk((slot, key), (status, request.sum(at)))
             } else {
-                self.record_replica((node, request), key, status)
+                self.record_replica((node, request), key, status, pool)
             };
             if needs_more {
                 unfinished.push(key);
@@ -48,16 +48,26 @@ impl Running {
         (node, request): (u64, &Request),
         key: u32,
         status: KeyStatus,
+        pool: &ConnectionPool,
     ) -> bool {
         if self.kind.asks_all() {
             if status == KeyStatus::NotOwner {
                 self.note_not_owner(node, key, request);
+            } else if status == KeyStatus::Unreachable && !pool.usable(node) {
+                self.keys[key as usize].has_lost_holder |= match self.kind {
+                    OperationKind::Put => self.has_stand_in(),
+                    OperationKind::Delete => self.holders() > 1,
+                    _ => false,
+                };
             }
             self.count_response(key, status);
             return false;
         }
         if status != KeyStatus::Hit {
-            self.keys[key as usize].seen.add(status);
+            // That the stand-in lacks a block says nothing about its owner.
+            if !self.is_stand_in(usize::from(self.keys[key as usize].next).saturating_sub(1)) {
+                self.keys[key as usize].seen.add(status);
+            }
             if status != KeyStatus::Miss || !self.has_one_candidate() {
                 return true;
             }
@@ -76,6 +86,7 @@ impl Running {
         }
         let target = Target {
             attempt: (request.stamp != Stamp::ZERO).then_some((request.kind, request.stamp)),
+            missed_by: (self.kind == OperationKind::Delete).then_some(request.argument),
             ..Target::new(interrupted.node, request.slot)
         };
         let mut resent = self.request(target, keys);

@@ -1,6 +1,6 @@
 //! Deferred retries of puts and deletes. A key is deferred when an owner rejects it because the
 //! owner's cluster map differs from the client's. It is also deferred when an owner is still busy
-//! with a put that this client has interrupted.
+//! with a put that this client has interrupted, and when a holder has just failed.
 //!
 //! A node with an older map catches up within milliseconds, so the key is retried with exponential
 //! backoff. If the node's map is newer, the key waits for that map and goes to the owners in it.
@@ -78,7 +78,7 @@ impl Running {
         let id = self.ids[key as usize];
         if asked == answered
             // The node is a previous owner, which got the delete only because it may hold a copy.
-            || (asked == self.map.epoch && !self.map.is_owner(&id, self.copies, node))
+            || (asked == self.map.epoch && !self.map.is_owner(&id, self.holders(), node))
         {
             return;
         }
@@ -95,6 +95,7 @@ impl Running {
         use KeyStatus::{Busy, Hit, Miss, NotOwner, Present, Stored, Unreachable};
         let state = &self.keys[key as usize];
         let again = match merged {
+            _ if state.has_lost_holder => true,
             // The node is probably busy with this client's own interrupted put, because it has not
             // yet noticed that the old connection was closed.
             Busy => state.cut && self.tries < BUSY_TRIES_MAX,
@@ -116,6 +117,7 @@ impl Running {
         let state = &mut self.keys[key as usize];
         state.seen = state.seen.done();
         state.declined = false;
+        state.has_lost_holder = false;
         state.awaits_map = false;
         if let Some(stripes) = &mut self.stripes {
             stripes.keys[key as usize].start_over();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use holdfast_wire::{FEATURE_FLASH, KeyStatus, Stamp};
+use holdfast_wire::{FEATURE_FLASH, KeyStatus, Stamp, missed_by};
 
 use super::operation::{OperationKind, Running};
 use super::request::{Request, RequestKind};
@@ -17,6 +17,8 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
 const GET_BYTES_MAX: usize = 4 << 20;
 /// The payload limit for a get of chunks. It is small so that no node gets far ahead of the rest.
 const GET_CHUNKS_BYTES_MAX: usize = 640 << 10;
+/// The most unreachable holders that a delete names. Each takes a request to every other holder.
+const MISSED_HOLDERS_MAX: usize = 3;
 
 /// The destination that all keys of one request share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -26,6 +28,8 @@ pub(crate) struct Target {
     pub slot: Option<u8>,
     /// For a durable space, the kind of request and the stamp of the attempt.
     pub attempt: Option<(RequestKind, Stamp)>,
+    /// For a delete, the argument that names a holder which cannot be reached.
+    pub missed_by: Option<u32>,
 }
 
 impl Target {
@@ -34,6 +38,7 @@ impl Target {
             node,
             slot,
             attempt: None,
+            missed_by: None,
         }
     }
 }
@@ -105,24 +110,49 @@ impl Running {
         is_usable: &mut impl FnMut(u64) -> bool,
         batches: &mut Batches,
     ) {
-        let limit = match self.kind {
-            OperationKind::Put => self.copies.min(self.map.width),
-            _ => usize::MAX,
+        let is_put = self.kind == OperationKind::Put;
+        let limit = match is_put {
+            true => self.holders().min(self.map.width),
+            false => usize::MAX,
         };
+        let missed = self.missed_holders(key, is_usable);
         for ordinal in 0..limit {
-            match self.candidate(key, ordinal) {
-                Some(Some(node)) if is_usable(node) => {
-                    self.keys[key as usize].open += 1;
-                    batches.push(Target::new(node, None), key);
+            let Some(candidate) = self.candidate(key, ordinal) else {
+                break;
+            };
+            let Some(node) = candidate else { continue };
+            let takes_one = is_put && self.has_stand_in();
+            let state = &mut self.keys[key as usize];
+            if !is_usable(node) {
+                if !takes_one {
+                    state.seen.add(KeyStatus::Unreachable);
                 }
-                Some(Some(_)) => self.keys[key as usize].seen.add(KeyStatus::Unreachable),
-                Some(None) => {}
-                None => break,
+                continue;
+            }
+            for turn in 0..missed.len().max(1) {
+                state.open += 1;
+                let mut target = Target::new(node, None);
+                target.missed_by = missed.get(turn).copied();
+                batches.push(target, key);
+            }
+            if takes_one {
+                break;
             }
         }
         if self.keys[key as usize].open == 0 {
             self.decide_by_responses(key);
         }
+    }
+
+    /// For a delete, names the holders of a key that cannot be reached. The others log that, so
+    /// that the block does not return with such a node, even if they never had it.
+    fn missed_holders(&self, key: u32, is_usable: &mut impl FnMut(u64) -> bool) -> Vec<u32> {
+        if self.kind != OperationKind::Delete {
+            return Vec::new();
+        }
+        let holders = (0..).map_while(|ordinal| self.candidate(key, ordinal));
+        let away = holders.flatten().filter(|node| !is_usable(*node));
+        away.take(MISSED_HOLDERS_MAX).map(missed_by).collect()
     }
 
     /// The next usable candidate of a key.
@@ -170,7 +200,8 @@ impl Running {
             // A durable probe can always do without this node: it uses the others, or retries.
             let is_probing = self.durable.as_ref().is_some_and(|it| !it.is_reading(key));
             let first = usize::from(self.keys[key as usize].next);
-            let mut rest = (first..).map_while(|ordinal| self.candidate(key, ordinal));
+            let rest = (first..).filter(|ordinal| !self.is_stand_in(*ordinal));
+            let mut rest = rest.map_while(|ordinal| self.candidate(key, ordinal));
             is_probing
                 || (self.kind != OperationKind::Put
                     && rest.any(|it| it.is_some_and(|node| pool.usable(node))))
@@ -237,7 +268,7 @@ impl Running {
         };
         let mut request = Request {
             operation: self.token(),
-            argument: self.argument,
+            argument: target.missed_by.unwrap_or(self.argument),
             holder: self.holder,
             ids: keys.iter().map(|key| names[*key as usize]).collect(),
             checksums: match self.checksums.is_empty() {

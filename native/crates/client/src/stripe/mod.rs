@@ -8,7 +8,7 @@
 //!
 //! **Reads** request k chunks, plus one for each that is missing or slower than usual. The first k
 //! of one version are used, and the other requests are cancelled. **Puts** go to all k + m nodes,
-//! and succeed once k + `spare_chunks` chunks are stored.
+//! and succeed once k + `spare_chunks` chunks are stored, or k if the other nodes are away.
 
 mod buffer_pool;
 mod buffers;

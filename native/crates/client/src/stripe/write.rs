@@ -18,10 +18,10 @@ impl Running {
         let mut batches = Batches::default();
         for key in keys {
             let owners = self.usable_owners(*key, pool);
-            let needed = self.chunks_needed(*key);
             let Some(stripes) = &mut self.stripes else {
                 break;
             };
+            let needed = stripes.scheme.data();
             let state = &mut stripes.keys[*key as usize];
             // Send nothing if too few owners are usable: the chunks would only be removed again.
             if state.held() + owners.len() >= needed {
@@ -160,7 +160,15 @@ impl Running {
     pub(crate) fn stored_status(&self, key: u32) -> Option<KeyStatus> {
         let stripes = self.stripes.as_ref().filter(|_| self.kind.asks_all())?;
         let state = stripes.keys[key as usize];
-        if state.held() < self.chunks_needed(key) {
+        // Spare chunks are demanded only of owners that respond, or one that is down would stop
+        // the puts of a code with one parity shard. It rebuilds its chunks when it returns.
+        let has_all_within_reach =
+            !state.is_open() && self.keys[key as usize].seen.has_no_refusal();
+        let needed = match has_all_within_reach {
+            true => stripes.scheme.data(),
+            false => self.chunks_needed(key),
+        };
+        if state.held() < needed {
             return None;
         }
         Some(match self.kind {

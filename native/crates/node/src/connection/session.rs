@@ -6,7 +6,7 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use holdfast_engine::SpaceSpec;
 use holdfast_qos::Flow;
-use holdfast_wire::limits::SPACES_PER_CONNECTION_MAX;
+use holdfast_wire::limits::{SINGLE_HOLDERS, SPACES_PER_CONNECTION_MAX};
 use holdfast_wire::{
     AnswerStatus, BlockId, FEATURE_STAMPS, Hello, Rights, SpaceKey, Ticket, TicketKind,
     TransportKind,
@@ -187,7 +187,10 @@ impl Session {
         let key = || SpaceKey::new(&ticket.cluster, ticket.tenant, ticket.space);
         let binding = Binding {
             spec,
-            copies: ticket.copies.max(1),
+            copies: match ticket.durable {
+                true => ticket.copies.max(1),
+                false => ticket.copies.max(SINGLE_HOLDERS),
+            },
             durable: ticket.durable,
             rights: ticket.rights,
             key: ticket.needs_write_keys.then(key),
@@ -298,7 +301,7 @@ impl Session {
         self.spaces.get(&space)?.key.as_ref()
     }
 
-    /// Returns how many nodes hold each block of a space, according to its ticket. For an unbound
+    /// Returns how many nodes may hold each block of a space, according to its ticket. For an unbound
     /// space it returns the maximum, because peer nodes bind no spaces and may read any copy.
     pub(crate) fn copies(&self, space: u32) -> u8 {
         self.spaces

@@ -3,14 +3,15 @@
 //! An owner that was down during a delete would serve the block again, or spread it by repair. Each
 //! owner therefore logs the deletes that it receives. The others read that log with `List`
 //! (docs/reference/formats.md) before they serve again and before they copy blocks. An entry names
-//! the write id, so a later put of the same key is not affected.
+//! the write id, so a later put of the same key is not affected. If the client could not reach a
+//! holder, a further entry names that node instead, which drops whichever write it has.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, Hasher, RandomState};
 
 use holdfast_tiers::{DELETIONS_MAX, Deletion};
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use holdfast_wire::{BlockId, LIST_DELETED, ListAnswer, ListRequest, ListedBlock};
+use holdfast_wire::{BlockId, LIST_DELETED, ListAnswer, ListRequest, ListedBlock, missed_by};
 use parking_lot::Mutex;
 
 use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
@@ -86,8 +87,17 @@ impl Place {
 #[derive(Debug, Clone, Copy)]
 struct LogCursor {
     next: Place,
-    /// Whether the peer dropped entries from its log before this node had read them.
-    has_gap: bool,
+    /// Set if the peer dropped entries from its log before this node had read them.
+    gap: Option<Gap>,
+}
+
+/// When a node finds that it has missed entries of a peer's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Gap {
+    /// In a survey, so clients have probably sent these deletes here too.
+    WhileServing,
+    /// When it returns after an absence.
+    OnReturn,
 }
 
 /// The deletes that this node received from clients (`told`), and read from peers (`heard`).
@@ -179,10 +189,8 @@ impl DeleteLog {
     }
 
     /// Returns whether this node has missed entries of a peer's log, and clears that flag.
-    pub(crate) fn take_gap(&self, node: u64) -> bool {
-        let mut cursors = self.cursors.lock();
-        let reading = cursors.get_mut(&node);
-        reading.is_some_and(|reading| std::mem::take(&mut reading.has_gap))
+    pub(crate) fn take_gap(&self, node: u64) -> Option<Gap> {
+        self.cursors.lock().get_mut(&node)?.gap.take()
     }
 
     /// Reads the new entries of a peer's log, drops those blocks here, and returns their number.
@@ -193,6 +201,7 @@ impl DeleteLog {
         shared: &Shared,
         connection: &mut PeerConnection<'_>,
         node: u64,
+        occasion: Gap,
     ) -> Result<u64, PeerError> {
         let known = self.cursors.lock().get(&node).copied();
         // On the first read of a log, a gap matters only if this node started with blocks. A node
@@ -200,7 +209,7 @@ impl DeleteLog {
         let may_have_missed = known.is_some() || shared.engine.began_with_blocks();
         let mut reading = known.unwrap_or(LogCursor {
             next: Place { log: 0, entry: 0 },
-            has_gap: false,
+            gap: None,
         });
         let mut dropped = 0;
         loop {
@@ -215,7 +224,9 @@ impl DeleteLog {
             let next = Place::of_cursor(page.next);
             let is_same = next.log == reading.next.log;
             let read = if is_same { reading.next.entry } else { 0 };
-            reading.has_gap |= may_have_missed && next.entry > read + count;
+            if may_have_missed && next.entry > read + count {
+                reading.gap = reading.gap.max(Some(occasion));
+            }
             reading.next = next;
             self.cursors.lock().insert(node, reading);
             if count == 0 {
@@ -226,19 +237,26 @@ impl DeleteLog {
 
     fn obey(&self, shared: &Shared, deleted: &[ListedBlock]) -> u64 {
         let mut by_space: HashMap<u32, Vec<(BlockId, u32)>> = HashMap::new();
+        let (missed_here, now_ms) = (
+            missed_by(shared.config.identity.node),
+            shared.clock.monotonic_ms(),
+        );
         let mut heard = self.heard.lock();
         for block in deleted {
+            let own_write = (block.write_id == missed_here)
+                .then(|| shared.engine.written_by(block.space, &[block.id], now_ms)[0]);
+            let write_id = own_write.flatten().unwrap_or(block.write_id);
             let deletion = Deletion {
                 space: block.space,
                 id: block.id,
-                write_id: block.write_id,
+                write_id,
             };
             heard.push(deletion, self.limit);
             if shared.engine.holds_durably(block.space, &block.id) {
                 continue;
             }
             let writes = by_space.entry(block.space).or_default();
-            writes.push((block.id, block.write_id));
+            writes.push((block.id, write_id));
         }
         drop(heard);
         let dropped = by_space
@@ -270,7 +288,7 @@ impl Node {
             .and_then(|mut connection| {
                 shared
                     .delete_log
-                    .read_from(shared, &mut connection, peer.node)
+                    .read_from(shared, &mut connection, peer.node, Gap::OnReturn)
             })
             .map_err(|error| NodeError::Pull {
                 node: peer.node,

@@ -14,7 +14,7 @@ use crate::metrics::cache_use::BlockUse;
 ///
 /// A previous owner also deletes its copy, so that it cannot be read or migrated from there. It
 /// reports the hit only to a caller with a current map; others get `NotOwner` and ask the new
-/// owner.
+/// owner. An argument other than 0 names a holder that has missed the delete.
 pub(crate) fn delete(
     exchange: &mut Exchange,
     session: &Session,
@@ -36,14 +36,18 @@ pub(crate) fn delete(
     shared
         .rebalance_tombstones
         .note(keys.space, keys.ids, until_ms, now_ms);
-    let written_by = shared.engine.written_by(keys.space, keys.ids, now_ms);
-    shared.delete_log.note(keys.space, keys.ids, &written_by);
+    let mut logged = shared.engine.written_by(keys.space, keys.ids, now_ms);
+    shared.delete_log.note(keys.space, keys.ids, &logged);
+    if keys.argument != 0 {
+        logged.fill(Some(keys.argument));
+        shared.delete_log.note(keys.space, keys.ids, &logged);
+    }
     let mut found = vec![false; keys.ids.len()];
     let forgotten = SyncWatch::new(context.wakeup());
     let told = forgotten.callback();
     shared
         .engine
-        .delete(keys.space, keys.ids, now_ms, &mut found, told);
+        .delete_logged(keys.space, (keys.ids, &logged), now_ms, &mut found, told);
     // Read the route after the delete. If this node still owns a group now, the group's next owner
     // has not listed it yet, and so cannot have copied the deleted blocks.
     let route = shared.route();

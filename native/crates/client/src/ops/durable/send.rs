@@ -26,6 +26,7 @@ impl Outbox {
         let attempt = Some((kind, stamp));
         self.batches
             .entry(Target {
+                missed_by: None,
                 node,
                 slot,
                 attempt,

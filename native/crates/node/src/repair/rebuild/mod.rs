@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use self::batch::Rebuilder;
 use self::survey::Survey;
+use crate::repair::delete_log::Gap;
 use crate::repair::peer_connection::Peer;
 use crate::server::route::check_bitmap;
 use crate::server::shared::Shared;
@@ -133,7 +134,7 @@ struct State {
     /// Groups that one call of a survey looks at.
     groups_at_once: usize,
     /// The peers whose delete logs this node read with a gap. Cleared at the end of a survey.
-    doubtful: Vec<u64>,
+    doubtful: Vec<(u64, Gap)>,
 }
 
 impl Default for State {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_engine::SpaceSpec;
 use holdfast_quorum::Rules;
-use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
+use holdfast_wire::limits::{KEYS_PER_REQUEST_MAX, SINGLE_HOLDERS};
 use holdfast_wire::{BlockId, Record, RecordKey, Stamp};
 
 use super::row::Holding;
@@ -32,6 +32,11 @@ pub struct SurveyedSpace {
 impl SurveyedSpace {
     pub(crate) fn is_durable(&self) -> bool {
         self.write_quorum > 0
+    }
+
+    /// The number of owners that may hold a cache block, with the stand-in of an only owner.
+    pub(super) fn holders(&self) -> u8 {
+        self.owners.max(SINGLE_HOLDERS)
     }
 
     pub(crate) fn rules(&self) -> Rules {

@@ -28,6 +28,8 @@ pub(super) struct Rules {
     pub(super) own_place: u8,
     /// The number of chunks needed to decode the block, or 0 if it is replicated.
     pub(super) data: u8,
+    /// Whether this node holds the block only in place of its single owner.
+    pub(super) is_stand_in: bool,
     /// Whether every owner responded, so that an unlisted chunk is known not to exist.
     pub(super) all_heard: bool,
     /// Whether this node has missed entries of the delete log of an owner that responded.
@@ -48,6 +50,8 @@ pub(super) enum Action {
     DropLeftover,
     /// Drop this node's replica: no other owner has one, and this node may have missed a delete.
     DropDoubtful,
+    /// Drop the stand-in's copy: the owner has the block.
+    DropReturned,
 }
 
 /// Decides what to do about one block. `row` has the chunks that its owners hold.
@@ -58,7 +62,8 @@ pub(super) fn judge(row: &[Holding], rules: &Rules) -> Action {
     if rules.data == 0 {
         let copies = others().count() as u8;
         return match own {
-            None if copies > 0 => Action::Rebuild {
+            Some(_) if copies > 0 && rules.is_stand_in => Action::DropReturned,
+            None if copies > 0 && !rules.is_stand_in => Action::Rebuild {
                 spare: copies - 1,
                 replaces: false,
             },
@@ -119,6 +124,7 @@ mod tests {
         Rules {
             own_place,
             data,
+            is_stand_in: false,
             all_heard: true,
             in_doubt: false,
         }

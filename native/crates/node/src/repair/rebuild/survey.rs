@@ -8,7 +8,7 @@ use holdfast_wire::{BlockId, ListRequest, ListedBlock, bitmap_get, bitmap_set, g
 use super::plan::Lost;
 use super::row::{Action, Holding, Rules, judge};
 use super::{State, SurveyRequest, Surveyed, SurveyedSpace};
-use crate::repair::delete_log::drop_writes;
+use crate::repair::delete_log::{Gap, drop_writes};
 use crate::repair::peer_connection::{PeerConnection, PeerError};
 use crate::requests::listed;
 use crate::server::shared::Shared;
@@ -126,7 +126,8 @@ impl<'a> Survey<'a> {
         let deadline_us = now_us + u64::from(self.request.deadline_ms) * 1000;
         let mut connection = PeerConnection::open(self.shared, peer, deadline_us)?;
         let delete_log = &self.shared.delete_log;
-        look.dropped += delete_log.read_from(self.shared, &mut connection, peer.node)?;
+        look.dropped +=
+            delete_log.read_from(self.shared, &mut connection, peer.node, Gap::WhileServing)?;
         let mut request = ListRequest {
             cursor: 0,
             limit: PAGE_BLOCKS,
@@ -167,7 +168,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Records a listed block, if `node` is one of its owners and the block can be rebuilt.
+    /// Records a listed block, if `node` is this one or one of the block's holders.
     fn add(&self, node: u16, block: &ListedBlock, look: &mut Look) {
         let Some(space) = self.request.spaces.get(&block.space) else {
             return;
@@ -179,7 +180,8 @@ impl<'a> Survey<'a> {
         } = space.spec;
         let group = group_of(&block.id, self.group_count);
         let place = self.place(group, node);
-        let Some(place) = place.filter(|place| *place < usize::from(space.owners)) else {
+        let counts = |place: &usize| node == self.own_node || *place < space.holders().into();
+        let Some(place) = place.filter(counts) else {
             return;
         };
         if (tenant, block_bytes) != (block.tenant, block.block_bytes) {
@@ -206,8 +208,8 @@ impl<'a> Survey<'a> {
         self.mark_deleted(&mut look.holdings);
         let same = |a: &Holding, b: &Holding| (a.space, a.id) == (b.space, b.id);
         for node in &self.request.nodes {
-            if self.shared.delete_log.take_gap(node.node) {
-                state.doubtful.push(node.node);
+            if let Some(gap) = self.shared.delete_log.take_gap(node.node) {
+                state.doubtful.push((node.node, gap));
             }
         }
         let mut drops: BTreeMap<u32, Vec<(BlockId, u32)>> = BTreeMap::new();
@@ -246,22 +248,33 @@ impl<'a> Survey<'a> {
     ) -> Option<&'r Holding> {
         let group = group_of(&row[0].id, self.group_count);
         let own_place = self.place(group, self.own_node)? as u8;
-        if own_place >= space.owners || self.shared.is_dropped(space.spec.space) {
+        let own = row.iter().find(|holding| holding.place == own_place);
+        let is_moving = self.request.rows(group).1.iter().any(|node| *node >= 0);
+        if own_place >= space.holders() {
+            // This node gets no deletes for the block, which would return if it moved up again.
+            let has_moved_up = |own: &&Holding| self.shared.route().owns(&own.id, space.holders());
+            return own.filter(|own| !is_moving && !has_moved_up(own));
+        }
+        let is_single = space.owners == 1;
+        if (is_single && is_moving) || self.shared.is_dropped(space.spec.space) {
             return None;
         }
-        let mut owners = self.row(group).iter().take(space.owners.into());
+        let mut owners = self.row(group).iter().take(space.holders().into());
         let is_heard = |owner: &i32| *owner >= 0 && !unheard.contains(&(*owner as u16));
         let is_doubtful = |owner: &i32| {
             let node = self.request.nodes.get(*owner as usize);
-            node.is_some_and(|node| state.doubtful.contains(&node.node))
+            // An only copy is not dropped merely because other tenants delete a lot.
+            let counts = |gap: Gap| !is_single || gap == Gap::OnReturn;
+            let mut gaps = state.doubtful.iter();
+            node.is_some_and(|node| gaps.any(|(peer, gap)| *peer == node.node && counts(*gap)))
         };
         let rules = Rules {
             own_place,
             data: space.data,
+            is_stand_in: own_place >= space.owners,
             all_heard: owners.clone().all(is_heard),
             in_doubt: owners.any(|owner| is_heard(owner) && is_doubtful(owner)),
         };
-        let own = row.iter().find(|holding| holding.place == own_place);
         // A deleted chunk may have been copied here from a node that had missed the delete.
         let deleted = own.filter(|own| own.is_deleted);
         match judge(row, &rules) {
@@ -280,7 +293,7 @@ impl<'a> Survey<'a> {
             Action::DropLeftover => {
                 own.filter(|own| self.is_older(own, self.request.leftover_after_ms))
             }
-            Action::DropDoubtful => own,
+            Action::DropDoubtful | Action::DropReturned => own,
         }
     }
 
