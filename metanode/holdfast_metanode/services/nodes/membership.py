@@ -64,6 +64,7 @@ class MembershipService(MembershipServicer):
         # contains the node's committed mark, and the join discards its last heartbeat, which may
         # have a newer one.
         await log_reported_marks(member)
+        await self._follow_capacity(request)
         command = records.Command(
             join_node=records.JoinNode(
                 id=request.id,
@@ -94,6 +95,16 @@ class MembershipService(MembershipServicer):
         with member.machine.view() as view:
             describe_flash(view.reader, request.incarnation, reply)
         return reply
+
+    async def _follow_capacity(self, request: meta.JoinRequest) -> None:
+        """Gives a returning node the weight that it reports, unless its weight was set by hand: a
+        default weight is the MiB of its capacity. Call it before the join replaces that."""
+        with self._member.machine.view() as view:
+            known = next((it for it in view.map().nodes if it.id == request.id), None)
+        weight = whole_weight(request.weight)
+        if known and weight and weight != known.weight == known.capacity_bytes >> 20:
+            change = records.SetWeight(node=known.id, weight=weight)
+            await self._member.proposer.propose(records.Command(set_weight=change))
 
     def _hear_witness(self, witness: Witness) -> None:
         """On a follower, gives `LogGuard` the log position that a data node saw. Raises
