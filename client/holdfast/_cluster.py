@@ -47,6 +47,7 @@ from holdfast.errors import (
     InvalidArgument,
 )
 from holdfast_kvstore.checks import check_deadline, check_integers, check_lookup_name, check_text
+from holdfast_kvstore.cluster.redundancy import AUTOMATIC
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_proto import activity_pb2, cache_pb2, gateway_pb2
 from holdfast_proto import meta_pb2 as pb
@@ -104,7 +105,9 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             block_bytes: The size of every block, required with `create`. The limit is 16 MiB; with
                 erasure coding it is 16 MiB for each shard and 256 MiB in total.
             redundancy: "single" (the default for a new space), "mirror:N" for N replicas, or
-                "ec:K+M" for K data and M parity shards.
+                "ec:K+M" for K data and M parity shards. "auto", which the engines use, gives a new
+                cache space a scheme that suits the number of hosts, and accepts any existing one.
+                "mirror:auto" does the same without erasure codes.
             ttl: Seconds after which a stored block expires; 0 means never.
             priority: From 0 to 255. Blocks of higher priority are evicted later.
             fingerprint: What the bytes depend on, such as the model, layout and data type. Without
@@ -138,7 +141,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             name=name,
             create=create,
             block_bytes=block_bytes or 0,
-            redundancy=redundancy or "",
+            redundancy="" if redundancy in AUTOMATIC else redundancy,
+            automatic_redundancy=redundancy if redundancy in AUTOMATIC else "",
             ttl_s=ttl,
             priority=priority,
             fingerprint=fingerprint,

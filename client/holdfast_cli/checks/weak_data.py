@@ -1,4 +1,4 @@
-"""The check for volumes and topics with less redundancy than the cluster allows."""
+"""The check for volumes, topics and cache spaces with less redundancy than the cluster allows."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from holdfast import AdminClient
 from holdfast.errors import Unsupported
 from holdfast_cli.checks.finding import Finding, note, problem
 from holdfast_cli.output.console import counted
+from holdfast_proto.reencoding_pb2 import WeakData
 
 
 def check_weak_data(admin: AdminClient) -> list[Finding]:
-    """Returns a finding for each volume or topic that is being re-encoded, or has less redundancy
-    than the cluster could give it."""
+    """Returns a finding for each volume, topic or cache space that is being re-encoded, or has
+    less redundancy than the cluster could give it."""
     try:
         found = admin.weak_data()
     except Unsupported:  # The metadata nodes run an earlier release.
@@ -33,4 +34,22 @@ def check_weak_data(admin: AdminClient) -> list[Finding]:
     if found.unlisted:
         said = f"{counted(found.unlisted, 'more volume')} or topics are weak or being re-encoded"
         findings.append(note("redundancy", said, "change those above, and run this again"))
+    return findings + _weak_caches(found)
+
+
+def _weak_caches(found: WeakData) -> list[Finding]:
+    findings = [
+        note(
+            f"space {each.name} of tenant {each.tenant}",
+            f"has redundancy {each.redundancy}, and this cluster allows "
+            f"{found.allowed_for_caches}, which keeps its prompts through more failures",
+            f"run `holdfast --tenant {each.tenant} space delete {each.name}`, which drops its "
+            "blocks. Engines create it again by themselves; other programs must ask for "
+            'redundancy "auto"',
+        )
+        for each in found.caches
+    ]
+    if found.unlisted_caches:
+        said = f"{counted(found.unlisted_caches, 'more cache space')} could be stronger"
+        findings.append(note("redundancy", said, "replace those above, and run this again"))
     return findings

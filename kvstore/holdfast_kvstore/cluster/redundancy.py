@@ -13,6 +13,11 @@ SHARD_ALIGNMENT_BYTES = 64
 """An erasure code's shard is padded with zeros to a multiple of this size."""
 CHUNK_TAIL_BYTES = 32
 """The size of the trailer after a stored shard, which identifies the shard and its block."""
+AUTO = "auto"
+"""Asks for a cache space whose redundancy is chosen from the number of hosts at its creation."""
+AUTO_MIRROR = "mirror:auto"
+"""The same without erasure codes, for blocks that a NIC must reach in a GPU's memory."""
+AUTOMATIC = (AUTO, AUTO_MIRROR)
 
 
 @dataclass(frozen=True, slots=True)

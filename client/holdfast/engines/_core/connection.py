@@ -251,7 +251,7 @@ class Connection:
         return self._cluster.space(
             handle.name,
             block_bytes=handle.block_bytes,
-            redundancy=None if self.settings.redundancy == "single" else self.settings.redundancy,
+            redundancy=self.settings.space_redundancy,
             ttl=self.settings.ttl_s,
             priority=self.settings.priority,
             fingerprint=handle.fingerprint.text,

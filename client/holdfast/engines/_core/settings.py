@@ -18,7 +18,7 @@ from pydantic import (
 from holdfast.engines._core.hints import RETAIN_S_MAX
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast.rdma import all_ports_of
-from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.redundancy import AUTO, AUTOMATIC, Redundancy
 from holdfast_kvstore.settings.config_faults import config_faults
 from holdfast_kvstore.settings.config_section import AliasedModel
 
@@ -66,8 +66,9 @@ class EngineSettings(AliasedModel):
     """Connections to each data node."""
     space: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")] = "kv"
     """The prefix of the names of the spaces that this engine creates."""
-    redundancy: str = "single"
-    """The redundancy of new spaces, such as "single", "mirror:2" or "ec:4+2"."""
+    redundancy: str = AUTO
+    """The redundancy of new spaces, such as "single", "mirror:2" or "ec:4+2". "auto" chooses one
+    that survives the loss of a node from the number of hosts."""
     ttl_s: Annotated[int, Field(ge=0, le=2**32 - 1)] = 0
     """Seconds after which the blocks of new spaces expire; 0 means never."""
     priority: Annotated[int, Field(ge=0, le=255)] = 0
@@ -92,10 +93,16 @@ class EngineSettings(AliasedModel):
     @classmethod
     def _possible(cls, redundancy: str) -> str:
         try:
-            Redundancy.parse(redundancy)
+            if redundancy not in AUTOMATIC:
+                Redundancy.parse(redundancy)
         except InvalidArgument as error:
             raise ValueError(str(error)) from error
         return redundancy
+
+    @property
+    def space_redundancy(self) -> str | None:
+        """The redundancy with which to open a space. None creates "single", and accepts any."""
+        return None if self.redundancy == "single" else self.redundancy
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Self:

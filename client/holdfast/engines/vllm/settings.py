@@ -8,6 +8,7 @@ from pydantic import AliasChoices, Field
 
 from holdfast.engines._core.hints import RETAIN_S_MAX
 from holdfast.engines._core.settings import CheckpointSettings, RetainSeconds
+from holdfast_kvstore.cluster.redundancy import AUTO, AUTO_MIRROR
 
 
 class VllmSettings(CheckpointSettings):
@@ -44,3 +45,9 @@ class VllmSettings(CheckpointSettings):
     """Whether NICs access the KV cache on the GPU directly (GPUDirect RDMA), if a self-test at
     startup succeeds.
     """
+
+    @property
+    def space_redundancy(self) -> str | None:
+        """Avoids erasure codes with `gpu_direct`, because they are computed in host memory."""
+        is_direct = self.gpu_direct and self.redundancy == AUTO
+        return AUTO_MIRROR if is_direct else super().space_redundancy

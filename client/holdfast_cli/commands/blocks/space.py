@@ -55,7 +55,8 @@ def create(
     redundancy: Annotated[
         str,
         typer.Option(
-            help='"single", "mirror:2" for 2 replicas, or "ec:4+2" for 4 data and 2 parity shards.'
+            help='"single", "mirror:2" for 2 replicas, "ec:4+2" for 4 data and 2 parity shards, '
+            'or "auto" to choose from the number of hosts.'
         ),
     ] = "single",
     ttl: TimeToLive = 0,

@@ -1,12 +1,14 @@
-"""Finds weak volumes and topics: those that tolerate fewer failures than the default would."""
+"""Finds weak volumes, topics and cache spaces: they tolerate fewer failures than new ones."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_metanode.commands.volumes.pools import default_redundancy
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.slice_copies import queued_owners, unfinished_change
 from holdfast_metanode.state.namespace.slice_users import owners_of
+from holdfast_metanode.state.topology.cache_redundancy import cache_redundancy
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -16,8 +18,31 @@ _LISTED_MAX = 50
 
 
 def find_weak_data(view: StateView) -> WeakData:
-    """Lists weak volumes and topics, and those being re-encoded, except replicas of other sites."""
-    reader, found = view.reader, WeakData(allowed=default_redundancy(view.map()))
+    """Lists what is weak or being re-encoded, except replicas of other sites."""
+    found = WeakData(allowed=default_redundancy(view.map()))
+    _add_volumes_and_topics(view, found)
+    _add_caches(view, found)
+    return found
+
+
+def _add_caches(view: StateView, found: WeakData) -> None:
+    allowed = cache_redundancy(view.map())
+    found.allowed_for_caches = str(allowed)
+    specs = (SpaceSpec.decode(record.spec) for record in view.spaces() if not record.hidden)
+    for spec in specs:
+        if spec.is_durable or spec.redundancy.failures >= allowed.failures:
+            continue
+        if len(found.caches) < _LISTED_MAX:
+            redundancy = str(spec.redundancy)
+            found.caches.add(
+                tenant=spec.tenant, kind="space", name=spec.name, redundancy=redundancy
+            )
+        else:
+            found.unlisted_caches += 1
+
+
+def _add_volumes_and_topics(view: StateView, found: WeakData) -> None:
+    reader = view.reader
     failures = Redundancy.parse(found.allowed).failures
     weak = {
         (tables.u32_of(key), key[5:].decode())
@@ -43,4 +68,3 @@ def find_weak_data(view: StateView) -> WeakData:
                 is_changing=bool(change.source),
                 problem=change.problem,
             )
-    return found

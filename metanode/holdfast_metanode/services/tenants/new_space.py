@@ -7,14 +7,15 @@ from dataclasses import replace
 
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.cluster.redundancy import Redundancy
-from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded, Unavailable
+from holdfast_kvstore.cluster.spaces import CACHE, SpaceSpec
+from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, QuotaExceeded, Unavailable
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_room import room_bytes
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.state.levels import DISK_FAULTS, DURABLE
 from holdfast_metanode.state.namespace.catalog import pool_spaces
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner
+from holdfast_metanode.state.topology.cache_redundancy import cache_redundancy
 from holdfast_metanode.state.topology.requirements import (
     check_durable_requirements,
     check_shard_requirements,
@@ -23,10 +24,26 @@ from holdfast_metanode.state.topology.requirements import (
     placed_on,
 )
 from holdfast_metanode.state.view import StateView
+from holdfast_proto import command_pb2 as records
 
 SPACES_MAX = 1 << 20
 """The most spaces in a cluster, because data nodes receive all of them in one message."""
 _TICKET_VERSION_WITH_RIGHTS = 3
+
+
+def choose_redundancy(view: StateView, operation: records.CreateSpace, automatic: str) -> None:
+    """Sets the redundancy of a new cache space. Raises InvalidArgument for a durable one, and
+    FailedPrecondition before any data node has joined, when the space would stay unprotected."""
+    if operation.storage_class not in ("", CACHE):
+        raise InvalidArgument(
+            f'redundancy "{automatic}" is only for cache spaces: use "mirror:N" or "ec:K+M"'
+        )
+    if not view.map().nodes:
+        raise FailedPrecondition(
+            f'redundancy "{automatic}" depends on the data nodes, and none has joined yet'
+        )
+    operation.redundancy = str(cache_redundancy(view.map(), automatic))
+    operation.force = True  # The choice counts nodes that are down.
 
 
 def check_new_space(view: StateView, spec: SpaceSpec, *, force: bool, write_quorum: int) -> None:

@@ -27,7 +27,11 @@ from holdfast_metanode.services.calls.callers import SITE_GATEWAY, authenticate,
 from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.survivals import survival_info
-from holdfast_metanode.services.tenants.new_space import check_new_space, wait_placed
+from holdfast_metanode.services.tenants.new_space import (
+    check_new_space,
+    choose_redundancy,
+    wait_placed,
+)
 from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.catalog import pool_key
@@ -199,19 +203,23 @@ class TenancyService(TenancyServicer):
             storage_class=request.storage_class,
             write_quorum=request.write_quorum,
         )
+        if request.automatic_redundancy:
+            with self._member.machine.view() as view:
+                choose_redundancy(view, operation, request.automatic_redundancy)
         # Validate before the command is logged. The space number does not matter for that.
         spec = spec_of(operation, tenant.name, number=1)
         loads: dict[int, meta.NodeLoad] = {}
-        if spec.is_durable:
+        if spec.is_durable or request.automatic_redundancy:
             # An existing space must open even if the nodes now lack capacity for it. So look for it
             # with a linearizable read, since a new leader may not have applied its creation yet.
             with await self._member.confirmed_view() as view:
                 found = view.find_space(tenant.number, spec.name)
             if found is not None:
                 return found
+        if spec.is_durable:
             loads = await reported_loads(self._member)
         with self._member.machine.view() as view:
-            check_new_space(view, spec, force=request.force, write_quorum=request.write_quorum)
+            check_new_space(view, spec, force=operation.force, write_quorum=request.write_quorum)
             if spec.is_durable:
                 check_block_fits(view.map(), spec, loads)
         command = records.Command(create_space=operation)
