@@ -61,7 +61,7 @@ class Limits:
     """
     spare_shards: int = 1
     """For erasure-coded cache blocks: how many shards beyond the K needed for reading must be
-    stored before a put succeeds, up to 8.
+    stored before a put succeeds, up to 8. Nodes that cannot be reached are not waited for.
     """
 
     def __post_init__(self) -> None:

@@ -108,11 +108,11 @@ def test_what_to_keep_follows_the_copies_of_the_spaces(view: View, fake: FakeNod
         assert view.assignment.kept is not None
         return groups_in(view.assignment.kept)
 
-    map_ = cluster_map([[1, 2], [2, 1]])
+    map_ = cluster_map([[2, 1, 3], [2, 3, 1]])
     view.apply(news(1, map_=map_, spaces=[7]))
-    assert kept() == {0}
+    assert kept() == {0}, "the second owner stands in for the first"
     mirrored = news(2, map_=map_, spaces=[7])
-    mirrored.spaces.append(space(8, "mirror:2"))
+    mirrored.spaces.append(space(8, "mirror:3"))
     view.apply(mirrored)
     assert kept() == {0, 1}
     # Such a space may be made anew, and be put into before this node hears of it.
@@ -147,7 +147,7 @@ def test_of_a_space_of_shards_a_node_stores_chunks_and_keeps_as_many_places(
     map_ = cluster_map([[2, 3, 1], [2, 1, 3]])
     view.apply(news(1, map_=map_, spaces=[7]))
     assert view.assignment is not None
-    assert groups_in(view.assignment.kept or b"") == set()
+    assert groups_in(view.assignment.kept or b"") == {1}, "the group in which it stands in"
     cut = news(2, map_=map_, spaces=[7])
     cut.spaces.append(space(8, "ec:2+1"))
     view.apply(cut)
@@ -172,7 +172,7 @@ def test_a_space_of_shards_that_is_made_anew_loses_nothing(view: View, fake: Fak
 def test_what_is_put_into_the_first_space_of_many_owners_at_once_stays(fake: FakeNode) -> None:
     """Clients hear of a space before data nodes do. Until then its groups look left behind."""
     view = View(1, fake, restored=True)
-    map_ = cluster_map([[1, 2, 3], [2, 1, 3]])
+    map_ = cluster_map([[1, 2, 3], [2, 3, 1]])
     view.apply(news(1, map_=map_, spaces=[7]))
     stale, fresh = (7, 1, "stale"), (8, 1, "fresh")
     fake.blocks = {stale, fresh}

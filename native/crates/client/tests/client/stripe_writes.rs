@@ -219,17 +219,24 @@ fn a_put_out_of_time_takes_nothing_from_others() {
 fn where_too_few_nodes_can_be_asked_nothing_is_sent() {
     let nodes = nodes(6);
     let mut entries: Vec<_> = nodes.iter().map(|node| node.entry.clone()).collect();
-    (entries[1].up, entries[4].up) = (false, false);
+    (entries[1].up, entries[2].up, entries[4].up) = (false, false, false);
     let client = striped(&nodes.iter().collect::<Vec<_>>(), scheme(), BLOCK);
     client.set_map(map(2, &entries, &[])).expect("map");
-    let keys = keys_of(BLOCKS, 7);
-    let statuses = put(&client, &keys, &random_bytes(BLOCK * BLOCKS, 7));
-    assert_eq!(statuses, [KeyStatus::Unreachable; BLOCKS]);
+    let (keys, bytes) = (keys_of(BLOCKS, 7), random_bytes(BLOCK * BLOCKS, 7));
+    assert_eq!(
+        put(&client, &keys, &bytes),
+        [KeyStatus::Unreachable; BLOCKS]
+    );
     assert!(
         nodes
             .iter()
             .all(|node| node.requests() == 0 && node.blocks() == 0)
     );
+    // Four nodes can hold a block, and no spare chunk is demanded of those that are down.
+    entries[2].up = true;
+    client.set_map(map(3, &entries, &[])).expect("map");
+    assert_eq!(put(&client, &keys, &bytes), [KeyStatus::Stored; BLOCKS]);
+    assert!(get(&client, &keys, BLOCK).1 == bytes);
 }
 
 #[test]
