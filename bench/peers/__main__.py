@@ -16,6 +16,7 @@ from bench.peers import sites, slow_link
 from bench.peers.gateways import agents, clones, exports, import_bucket, mount, s3, work_tree
 from bench.peers.isolation import enter_private_namespaces
 from bench.peers.kv import comparison as kv
+from bench.peers.kv import restarts
 from bench.peers.sql import busy_table, recent_records, tpch
 from bench.peers.streams import kafka, topic_table
 from bench.peers.vectors import million, puts
@@ -26,6 +27,7 @@ from bench.report import machine, print_table, update_json
 
 PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "kv": kv.measure,
+    "kv-restarts": restarts.measure,
     "file-creates": creates.measure,
     "many-clients": clients.measure,
     "large-files": large_files.measure,

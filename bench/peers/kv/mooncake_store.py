@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,17 +22,9 @@ class Mooncake:
     """A master, a process that contributes the memory, and a client."""
 
     def __init__(self, source: Buffer, destination: Buffer) -> None:
-        rpc, http = free_port(), free_port()
-        master = [
-            Path(sys.prefix, "bin", "mooncake_master"),
-            *("--rpc_address=127.0.0.1", f"--rpc_port={rpc}", f"--metrics_port={free_port()}"),
-            *("--enable_http_metadata_server=true", "--http_metadata_server_host=127.0.0.1"),
-            f"--http_metadata_server_port={http}",
-        ]
-        start_server(master, lambda: is_listening(rpc, http))
-        ready = Path("mooncake-ready")
-        start_server([sys.executable, "-m", __name__, rpc, http, ready], ready.exists)
-        self._store = _connect(rpc, http, 0)
+        rpc, http = start_master()
+        start_contributor(rpc, http, CAPACITY_BYTES)
+        self._store = connect(rpc, http, 0)
         self._source, self._destination = source, destination
         for buffer in (source, destination):
             if self._store.register_buffer(buffer.addresses[0], buffer.array.nbytes):
@@ -63,7 +56,28 @@ class Mooncake:
         self._store.close()
 
 
-def _connect(rpc: int, http: int, contributed_bytes: int) -> Any:
+def start_master() -> tuple[int, int]:
+    """Starts the master, and returns its ports for calls and for metadata."""
+    rpc, http = free_port(), free_port()
+    master = [
+        Path(sys.prefix, "bin", "mooncake_master"),
+        *("--rpc_address=127.0.0.1", f"--rpc_port={rpc}", f"--metrics_port={free_port()}"),
+        *("--enable_http_metadata_server=true", "--http_metadata_server_host=127.0.0.1"),
+        f"--http_metadata_server_port={http}",
+    ]
+    start_server(master, lambda: is_listening(rpc, http))
+    return rpc, http
+
+
+def start_contributor(rpc: int, http: int, nbytes: int) -> subprocess.Popen[bytes]:
+    """Starts a process that gives the store `nbytes` of memory until it gets SIGTERM."""
+    ready = Path("mooncake-ready")
+    ready.unlink(missing_ok=True)
+    return start_server([sys.executable, "-m", __name__, rpc, http, nbytes, ready], ready.exists)
+
+
+def connect(rpc: int, http: int, contributed_bytes: int) -> Any:
+    """Returns a client of the store."""
     store = MooncakeDistributedStore()
     metadata, master = f"http://127.0.0.1:{http}/metadata", f"127.0.0.1:{rpc}"
     code = store.setup("127.0.0.1", metadata, contributed_bytes, _STAGING_BYTES, "tcp", "", master)
@@ -73,7 +87,9 @@ def _connect(rpc: int, http: int, contributed_bytes: int) -> Any:
 
 
 if __name__ == "__main__":
-    contributor = _connect(int(sys.argv[1]), int(sys.argv[2]), CAPACITY_BYTES)
-    Path(sys.argv[3]).touch()
+    contributor = connect(*map(int, sys.argv[1:4]))
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    Path(sys.argv[4]).touch()
     signal.pause()
+    contributor.close()  # Tells the master that the memory is gone.
     os._exit(0)
