@@ -14,6 +14,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.version import VERSION
+from tests.support.client.blocks import check_blocks
 from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents
 from tests.upgrade import kv_load
@@ -92,6 +93,27 @@ def test_rolling_upgrade_under_load(tmp_path):
                     found = {key: block for key, block in found.items() if block != "MISS"}
                     assert len(found) > len(keys) / 2
                 assert found == {key: stored.block(key, 0) for key in found}, stored
+
+
+def test_cached_blocks_of_the_last_release_are_found_throughout(tmp_path):
+    """The release's own client stores them, and its engines' spaces keep their redundancy."""
+    store = (
+        "import sys, holdfast; from tests.support.client.blocks import put_blocks\n"
+        "with holdfast.connect(sys.argv[2:], tenant='load', key=sys.argv[1]) as cluster:\n"
+        "    put_blocks(cluster.space('kv', block_bytes=4096, create=True), 0, 300)"
+    )
+    with ExitStack() as stack:
+        cluster = ReleaseCluster(tmp_path, "5eaaf4c0")
+        stack.callback(cluster.stop)
+        cluster.start()
+        command = (*cluster.as_release, sys.executable, "-c", store, f"file:{cluster.key_file}")
+        subprocess.run([*command, *cluster.members], cwd=ROOT, check=True, timeout=DEADLINE_S)
+        for daemon in cluster.daemons:
+            cluster.upgrade(daemon)
+            with connect(cluster) as client:
+                space = client.space("kv", block_bytes=4096, redundancy="auto", create=True)
+                assert space.redundancy == "single"
+                check_blocks(space, 0, 300)
 
 
 @pytest.mark.parametrize(

@@ -58,6 +58,26 @@ def node_stopped(bed: Bed) -> Iterator[Row]:
     yield _picked_up(bed, "vllm: hits again after the node goes on", 202)
 
 
+def node_killed(bed: Bed) -> Iterator[Row]:
+    """With the default redundancy, the death of a data node costs no hit, old or new."""
+    fleet = bed.fleet
+    before, since = Prompt(prompt(240, 1500)), Prompt(prompt(241, 1500))
+    references = fleet.references([before, since])
+    fleet.stored(fleet.store, [before])
+    verdict = Verdict("vllm: whole prompts are hit while a data node is dead")
+    victim = bed.cluster.data_nodes[0]
+    victim.kill()
+    try:
+        fleet.stored(fleet.store, [since])
+        counted = Counted(fleet.load)
+        verdict.outputs(fleet.load.generate([before, since]), references)
+        verdict.hits_of(counted, before.hit_tokens + since.hit_tokens)
+    finally:
+        victim.start()
+        bed.cluster.wait_for_nodes(len(bed.cluster.data_nodes), NODES_S)
+    yield verdict.row()
+
+
 def slower_than_deadline(bed: Bed) -> Iterator[Row]:
     """Every node answers too late: first lookups, then a load that is under way."""
     fleet = bed.fleet
@@ -156,6 +176,7 @@ def cluster_down(bed: Bed) -> Iterator[Row]:
 
 CASES = [
     Case("vllm-node-stopped", "vllm", node_stopped),
+    Case("vllm-node-killed", "vllm", node_killed),
     Case("vllm-aborted", "vllm", aborted),
     Case("vllm-slow", "vllm", slower_than_deadline),
     Case("vllm-cluster-down", "vllm", cluster_down),
