@@ -90,7 +90,8 @@ def _serve(nodes: Nodes, prompts: Sequence[Sequence[int]], seen: set[int]) -> Co
 def serve(nodes: Nodes, prompt: Sequence[int]) -> int:
     """Does what an engine does for a request, and returns the number of blocks that it loaded.
     Each block carries its id at both ends."""
-    ends, ids = nodes.buffer[: len(prompt), :: BLOCK_BYTES // 8 - 1], np.uint64(prompt)[:, None]
+    ends = nodes.buffer[: len(prompt), :: BLOCK_BYTES // 8 - 1]
+    ids = np.array(prompt, np.uint64)[:, None]
     ends[:] = ~ids
     found = nodes.load(prompt)
     if not (ends[:found] == ids[:found]).all():

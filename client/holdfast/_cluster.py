@@ -141,7 +141,7 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             name=name,
             create=create,
             block_bytes=block_bytes or 0,
-            redundancy="" if redundancy in AUTOMATIC else redundancy,
+            redundancy="" if redundancy in AUTOMATIC else redundancy or "",
             automatic_redundancy=redundancy if redundancy in AUTOMATIC else "",
             ttl_s=ttl,
             priority=priority,
