@@ -43,6 +43,8 @@ pub(crate) enum Caller {
 struct Binding {
     spec: SpaceSpec,
     copies: u8,
+    /// The replicas or chunks of each block. `copies` also counts a stand-in.
+    stored_copies: u8,
     durable: bool,
     rights: Rights,
     /// The key that derives block ids from write keys, if the ticket requires write keys.
@@ -191,6 +193,7 @@ impl Session {
                 true => ticket.copies.max(1),
                 false => ticket.copies.max(SINGLE_HOLDERS),
             },
+            stored_copies: ticket.copies.max(1),
             durable: ticket.durable,
             rights: ticket.rights,
             key: ticket.needs_write_keys.then(key),
@@ -307,6 +310,11 @@ impl Session {
         self.spaces
             .get(&space)
             .map_or(u8::MAX, |binding| binding.copies)
+    }
+
+    /// Returns how many replicas or chunks a block has, or 0 if the space is not bound.
+    pub(crate) fn stored_copies(&self, space: u32) -> u8 {
+        self.spaces.get(&space).map_or(0, |it| it.stored_copies)
     }
 
     /// Returns the size of a space's blocks, or 0 if the space is not bound.
