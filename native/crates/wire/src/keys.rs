@@ -9,8 +9,11 @@ pub const EXISTS_TOUCHES: u32 = 1;
 /// Argument of an `Exists` that marks the blocks as recently used, and prefetches them from flash.
 pub const EXISTS_PREFETCHES: u32 = 2;
 
-/// Argument of an `Exists` that prefetches the blocks from flash, up to the first missing one.
+/// Like [`EXISTS_PROMPT`], but also prefetches the blocks from flash, up to the first missing one.
 pub const EXISTS_MATCHES: u32 = 3;
+
+/// Argument of an `Exists` for the blocks of a prompt, which count for the hit rate curve.
+pub const EXISTS_PROMPT: u32 = 4;
 
 /// Returns the argument of a `Delete` that could not be sent to `node`. The other holders log it in
 /// place of a write id, and `node` then drops the block whichever write it has.

@@ -32,8 +32,8 @@ pub use hello::{
     VERSION_MAX, VERSION_MIN, Welcome,
 };
 pub use keys::{
-    BlockAnswer, EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_TOUCHES, GET_CHECKED, GetAnswer,
-    KeysRequest, PinRequest, StatAnswer, StatEntry, bitmap_get, bitmap_set, missed_by,
+    BlockAnswer, EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_PROMPT, EXISTS_TOUCHES, GET_CHECKED,
+    GetAnswer, KeysRequest, PinRequest, StatAnswer, StatEntry, bitmap_get, bitmap_set, missed_by,
 };
 pub use listing::{LIST_DELETED, ListAnswer, ListRequest, ListedBlock};
 pub use probe::{

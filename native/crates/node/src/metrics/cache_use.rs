@@ -45,7 +45,12 @@ pub struct SpaceTraffic {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BlockUse {
+    /// The block is part of a prompt that was looked up.
+    LookedUp {
+        is_found: bool,
+    },
     Read,
+    /// A put has begun to store the block, which the node did not have.
     Stored,
     Touched,
     Deleted,
@@ -61,8 +66,8 @@ pub(crate) struct CacheUse {
 }
 
 impl Session {
-    /// Counts a use of blocks. Only a block's first owner samples it: gets go only to that owner,
-    /// so the others would see the block's puts but none of its reads.
+    /// Counts a use of blocks. Only a block's first owner samples it, because that owner is the
+    /// only one that sees every lookup.
     pub(crate) fn note_use<'a>(
         &self,
         space: u32,
@@ -79,7 +84,7 @@ impl Session {
         } else {
             1
         };
-        let bytes = block_bytes.next_multiple_of(page_bytes) * u64::from(self.copies(space));
+        let bytes = block_bytes.next_multiple_of(page_bytes) * u64::from(self.stored_copies(space));
         let cache_use = &mut *self.qos.cache_use.lock();
         let (sampler, traffic) = (
             &mut cache_use.sampler,
@@ -94,10 +99,16 @@ impl Session {
                 _ if !is_first_owner => {}
                 BlockUse::Touched => sampler.touch(key, bytes, now_ms),
                 BlockUse::Deleted => sampler.forget(&key),
-                BlockUse::Read | BlockUse::Stored => {
-                    traffic.read_blocks += u64::from(kind == BlockUse::Read);
-                    traffic.stored_blocks += u64::from(kind == BlockUse::Stored);
-                    sampler.reference(key, bytes, route.scale(), now_ms);
+                BlockUse::LookedUp { is_found } => {
+                    sampler.reference(&key, bytes, route.scale(), is_found);
+                }
+                BlockUse::Read => {
+                    traffic.read_blocks += 1;
+                    sampler.touch(key, bytes, now_ms);
+                }
+                BlockUse::Stored => {
+                    traffic.stored_blocks += 1;
+                    sampler.store(key, bytes, now_ms);
                 }
             }
         }
@@ -165,7 +176,7 @@ impl Shared {
             ..
         } = &mut *cache_use;
         spaces.retain(|space, _| !self.is_dropped(*space));
-        sampler.restrict(bounds, |key| {
+        sampler.restrict(bounds, now_ms, |key| {
             spaces.contains_key(&key.0) && route.owns(&key.1, 1)
         });
         let mut keys: Vec<Key> = sampler.stored((*passes % PROBE_PARTS, PROBE_PARTS), before_ms);

@@ -1,10 +1,13 @@
 //! Estimates one tenant's reuse distances in constant memory, by the SHARDS method (Waldspurger and
 //! others, FAST 2015).
 //!
-//! A *reference* is a read or a store of a block. Its reuse distance is the total size of the
-//! distinct blocks used since that block's last use. It is a hit in any LRU cache of at least that
-//! size, and in no smaller one. A block is sampled if the hash of its id is below a threshold. A
-//! distance among sampled blocks, divided by the sampling rate, estimates the true distance.
+//! A *use* of a block is a get, a put or a touch. A *reference* is a lookup of a block as part of a
+//! prompt, so the number of ranks that then read the block does not matter. Its reuse distance is
+//! the total size of the distinct blocks used since that block's last use. It is a hit in any LRU
+//! cache of at least that size, and in no smaller one.
+//!
+//! A block is sampled if the hash of its id is below a threshold. A distance among sampled blocks,
+//! divided by the sampling rate, estimates the true distance.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +28,7 @@ const DISTANCE_BYTES_MIN: f64 = (1 << 20) as f64;
 /// A node's reuse estimates for one tenant since it started. Estimates of nodes can be summed.
 #[derive(Debug, Clone, Default)]
 pub struct TenantReuse {
-    /// The blocks that were read or stored, of which this node is the first owner.
+    /// The blocks of prompts that were looked up, of which this node is the first owner.
     pub references: u64,
     /// The number of references as estimated from the sample.
     pub sampled: f64,
@@ -87,29 +90,37 @@ impl Default for ReuseSampler {
 }
 
 impl ReuseSampler {
-    /// Counts a block that was read or stored. `scale` is the number of groups in the cluster
-    /// divided by the number that this node samples.
-    pub(super) fn reference(&mut self, key: Key, bytes: u64, scale: f64, now_ms: u64) {
+    /// Counts a block of a prompt, which the node has if `is_found`. `scale` is the number of
+    /// groups in the cluster divided by the number that this node samples.
+    pub(super) fn reference(&mut self, key: &Key, bytes: u64, scale: f64, is_found: bool) {
         self.estimates.references += 1;
-        if hash_of(&key) >= self.threshold {
+        if hash_of(key) >= self.threshold {
             return;
         }
         let weight = self.weight();
         self.estimates.sampled += weight;
         self.estimates.samples += 1;
-        if let Some(sample) = self.samples.get(&key) {
-            let between = self.bytes_before(self.log.len()) - self.bytes_before(sample.time + 1);
-            let distance = between as f64 * weight * scale + bytes as f64;
-            *self
-                .estimates
-                .reuses
-                .entry(bucket_of(distance))
-                .or_default() += weight;
-        }
-        self.record(key, bytes, now_ms);
+        let since = match self.samples.get(key) {
+            Some(sample) => sample.time + 1,
+            // The block is older than every sample: it has survived a restart, or has moved here.
+            None if is_found => 0,
+            None => return,
+        };
+        let between = self.bytes_before(self.log.len()) - self.bytes_before(since);
+        let bucket = bucket_of(between as f64 * weight * scale + bytes as f64);
+        *self.estimates.reuses.entry(bucket).or_default() += weight;
     }
 
-    /// Records a use that is no reference, such as a touch.
+    /// Records the put of an absent block. If its sample says otherwise, it has been evicted since
+    /// the last check.
+    pub(super) fn store(&mut self, key: Key, bytes: u64, now_ms: u64) {
+        if hash_of(&key) < self.threshold {
+            self.note_evicted(&key, u64::MAX, now_ms);
+            self.record(key, bytes, now_ms);
+        }
+    }
+
+    /// Records a use of a stored block.
     pub(super) fn touch(&mut self, key: Key, bytes: u64, now_ms: u64) {
         if hash_of(&key) < self.threshold {
             self.record(key, bytes, now_ms);
@@ -124,12 +135,12 @@ impl ReuseSampler {
     }
 
     /// Applies new bounds, and forgets the blocks that `keep` rejects.
-    pub(super) fn restrict(&mut self, bounds: Bounds, keep: impl Fn(&Key) -> bool) {
+    pub(super) fn restrict(&mut self, bounds: Bounds, now_ms: u64, keep: impl Fn(&Key) -> bool) {
         let before = self.samples.len();
         self.bounds = bounds;
         self.samples.retain(|key, _| keep(key));
         if self.samples.len() < before || before > bounds.samples_max {
-            self.compact();
+            self.compact(now_ms);
         }
     }
 
@@ -148,7 +159,10 @@ impl ReuseSampler {
         let sample = self.samples.get_mut(key);
         if let Some(sample) = sample.filter(|it| it.is_stored && it.used_ms < before_ms) {
             sample.is_stored = false;
-            let age_s = (now_ms - sample.used_ms).div_ceil(1000).next_power_of_two();
+            let age_s = now_ms
+                .saturating_sub(sample.used_ms)
+                .div_ceil(1000)
+                .next_power_of_two();
             *self.estimates.eviction_ages.entry(age_s).or_default() += weight;
         }
     }
@@ -161,7 +175,7 @@ impl ReuseSampler {
     fn record(&mut self, key: Key, bytes: u64, used_ms: u64) {
         self.forget(&key);
         if self.log.len() == self.sums.len() || self.samples.len() >= self.bounds.samples_max {
-            self.compact();
+            self.compact(used_ms);
         }
         if hash_of(&key) < self.threshold {
             let sample = Sample {
@@ -183,10 +197,14 @@ impl ReuseSampler {
 
     /// Rewrites the log without outdated entries and samples beyond the horizon, and lowers the
     /// sampling threshold until an eighth of the sample capacity is free.
-    fn compact(&mut self) {
+    fn compact(&mut self, now_ms: u64) {
         let mut kept: Vec<(Key, Sample)> = Vec::with_capacity(self.samples.len());
         let (mut bytes, bytes_max) = (0.0, self.bounds.horizon_bytes / self.weight());
-        for key in self.log.drain(..).rev() {
+        for key in std::mem::take(&mut self.log).into_iter().rev() {
+            if bytes >= bytes_max {
+                // The horizon is several times the capacity, so the block has been evicted.
+                self.note_evicted(&key, u64::MAX, now_ms);
+            }
             if let Some(sample) = self.samples.remove(&key).filter(|_| bytes < bytes_max) {
                 bytes += sample.bytes as f64;
                 kept.push((key, sample));

@@ -58,6 +58,14 @@ pub(super) fn admit(
     context.payload_bytes = admission.wanted.len() as u64 * u64::from(spec.block_bytes);
     let stored = admission.wanted.iter().map(|wanted| &wanted.id);
     session.note_use(spec.space, (BlockUse::Stored, stored), context);
+    let writes = context
+        .scratch
+        .write_keys
+        .iter()
+        .zip(&context.scratch.writes);
+    let present = writes.filter(|it| admission.verdicts[*it.0 as usize] == Verdict::Present);
+    let present = present.map(|it| &it.1.id);
+    session.note_use(spec.space, (BlockUse::Touched, present), context);
     let duplicates = admission.find_duplicates(context);
     let declined = admission.verdicts.contains(&Verdict::NotOwner);
     let statuses = admission.verdicts.iter().map(status_of).collect();

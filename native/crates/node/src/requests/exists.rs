@@ -2,7 +2,8 @@ use std::sync::Arc;
 
 use holdfast_tiers::{Cold, FetchDone};
 use holdfast_wire::{
-    EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_TOUCHES, KeysRequest, Rights, bitmap_set,
+    EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_PROMPT, EXISTS_TOUCHES, KeysRequest, Rights,
+    bitmap_set,
 };
 
 use crate::admission::budget::{Charge, charge_of};
@@ -30,14 +31,18 @@ pub(crate) fn exists(
         true => engine.touch(keys.space, keys.ids, context.now_ms(), &mut found),
         false => engine.exists(keys.space, keys.ids, context.now_ms(), &mut found),
     };
-    // A prefetch is not recorded as a use, or the get after it would have a reuse distance of 0.
-    if keys.argument == EXISTS_TOUCHES {
-        let hits = keys.ids.iter().zip(&found).filter(|it| *it.1);
-        session.note_use(
-            keys.space,
-            (BlockUse::Touched, hits.map(|it| it.0)),
-            context,
-        );
+    let is_prompt = matches!(keys.argument, EXISTS_MATCHES | EXISTS_PROMPT);
+    let with_result = |is_found: bool| {
+        let results = keys.ids.iter().zip(&found);
+        results.filter(move |it| *it.1 == is_found).map(|it| it.0)
+    };
+    if touches {
+        session.note_use(keys.space, (BlockUse::Touched, with_result(true)), context);
+    } else if is_prompt {
+        for is_found in [true, false] {
+            let lookups = (BlockUse::LookedUp { is_found }, with_result(is_found));
+            session.note_use(keys.space, lookups, context);
+        }
     }
     if keys.argument == EXISTS_MATCHES {
         // A prefix match cannot use blocks after the first miss, so do not prefetch them.

@@ -1,7 +1,7 @@
 //! The reuse distances that a node reports, against those of an exact LRU stack.
 
 use holdfast_node::TenantReuse;
-use holdfast_wire::{BlockId, EXISTS_PREFETCHES, Kind, TransportKind};
+use holdfast_wire::{BlockId, EXISTS_PREFETCHES, EXISTS_PROMPT, Kind, TransportKind};
 
 use crate::support::frames::Caller;
 use crate::support::ops::Block;
@@ -31,6 +31,12 @@ fn store(caller: &mut Caller, ids: &[BlockId]) {
     }
 }
 
+fn look_up(caller: &mut Caller, ids: &[BlockId]) {
+    for ids in ids.chunks(500) {
+        caller.keys(Kind::Exists, Kind::ExistsAnswer, EXISTS_PROMPT, ids);
+    }
+}
+
 /// The share of all references whose distance is estimated at `blocks` or less.
 fn share_within(reuse: &TenantReuse, blocks: u64) -> f64 {
     let within = reuse.reuses.range(..=blocks * u64::from(BYTES));
@@ -41,25 +47,31 @@ fn share_within(reuse: &TenantReuse, blocks: u64) -> f64 {
 fn a_loop_over_more_blocks_than_are_sampled_has_the_distance_of_its_length() {
     let rig = Rig::new();
     let (mut caller, ids): (_, Vec<_>) = (open(&rig), (0..14_000).map(id).collect());
+    look_up(&mut caller, &ids);
     store(&mut caller, &ids);
     for ids in ids.chunks(500) {
-        // A prefetch is part of the get that follows it.
+        look_up(&mut caller, ids);
+        // Neither a prefetch nor the gets of two ranks are references.
         caller.keys(Kind::Exists, Kind::ExistsAnswer, EXISTS_PREFETCHES, ids);
+        caller.get(ids);
         caller.get(ids);
     }
     let stats = rig.stats();
     let (reuse, traffic) = (&stats.tenant_reuse[&TENANT], stats.space_traffic[&SPACE]);
     assert_eq!(
         (traffic.read_blocks, traffic.stored_blocks),
-        (14_000, 14_000)
+        (28_000, 14_000)
     );
     assert_eq!(
         (reuse.references, traffic.served_bytes),
-        (28_000, 14_000 * 4096)
+        (28_000, 28_000 * 4096)
     );
     assert!(reuse.samples < 22_000, "{}", reuse.samples);
     assert!(share_within(reuse, 13_000) == 0.0);
-    assert!((share_within(reuse, 16_000) - 0.5).abs() < 0.02);
+    assert!(
+        (share_within(reuse, 16_000) - 0.5).abs() < 0.02,
+        "{reuse:?}"
+    );
 }
 
 #[test]
@@ -68,6 +80,7 @@ fn a_deleted_block_is_no_reuse_and_an_evicted_one_has_an_age() {
     let (mut caller, ids): (_, Vec<_>) = (open(&rig), (0..3000).map(id).collect());
     store(&mut caller, &ids[..100]);
     caller.delete(&ids[..100]);
+    look_up(&mut caller, &ids);
     store(&mut caller, &ids);
     for _ in 0..4 {
         rig.hold_up_ms(1100);
@@ -77,4 +90,33 @@ fn a_deleted_block_is_no_reuse_and_an_evicted_one_has_an_age() {
     let ages = &stats.tenant_reuse[&TENANT].eviction_ages;
     assert_eq!(ages.values().sum::<f64>() as u64, stats.engine.evictions);
     assert!(stats.engine.evictions > 0 && ages.keys().all(|age_s| *age_s >= 2));
+}
+
+#[test]
+fn a_put_of_a_present_block_is_a_use() {
+    let rig = Rig::new();
+    let (mut caller, ids): (_, Vec<_>) = (open(&rig), (0..2000).map(id).collect());
+    store(&mut caller, &ids);
+    store(&mut caller, &ids[..100]);
+    look_up(&mut caller, &ids[..100]);
+    assert!(share_within(&rig.stats().tenant_reuse[&TENANT], 256) == 1.0);
+}
+
+#[test]
+fn blocks_that_are_stored_again_or_forgotten_before_a_check_have_an_age_too() {
+    let rig = Rig::with(|config| config.engine.arena_bytes = 4 << 20);
+    let (mut caller, ids): (_, Vec<_>) = (open(&rig), (0..24_000).map(id).collect());
+    for _ in 0..3 {
+        store(&mut caller, &ids[..2000]);
+    }
+    rig.stats();
+    store(&mut caller, &ids[2000..]);
+    for _ in 0..4 {
+        rig.hold_up_ms(1100);
+        rig.stats();
+    }
+    let stats = rig.stats();
+    let ages = &stats.tenant_reuse[&TENANT].eviction_ages;
+    let counted = ages.values().sum::<f64>() / stats.engine.evictions as f64;
+    assert!((counted - 1.0).abs() < 0.03, "{counted}");
 }
