@@ -324,8 +324,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
         return session.metadata.call(DESCRIBE_TENANT, request, session.timeouts.metadata_s)
 
     def activity(self, *, history_after_ms: int | None = None) -> activity_pb2.ActivityReply:
-        """Returns the throughput, hit rate and latency of all the tenant's clients over the last
-        seconds. Raises PermissionDenied for an access key.
+        """Returns the throughput and latency of all the tenant's clients over the last seconds,
+        and its hit rate. Raises PermissionDenied for an access key.
 
         history_after_ms: also return the history after this Unix time, up to 15 minutes.
         """
@@ -341,6 +341,7 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             hit_rates = {it.size_bytes: it.hit_rate for it in cluster.cache_report().curve}
         """
         session, request = self._live(), cache_pb2.CacheReportRequest()
+        session.prompts.send(session.timeouts.metadata_s)
         return session.metadata.call(TENANT_CACHE_REPORT, request, session.timeouts.metadata_s)
 
     def gateways(self, protocol: str) -> list[GatewayInfo]:

@@ -15,6 +15,7 @@ from typing import Protocol
 from holdfast._completions import Completions
 from holdfast._connection_limit import ConnectionLimitWarning
 from holdfast._meta.metadata_methods import WATCH_MAP
+from holdfast._meta.prompt_counts import PromptCounts
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast.errors import (
     Closed,
@@ -63,6 +64,7 @@ class WatchedSession(Protocol):
     native: Client
     completions: Completions
     limit_warning: ConnectionLimitWarning
+    prompts: PromptCounts
     last_map: pb.MapReply
 
     def renew_tenant(self) -> float: ...
@@ -117,6 +119,7 @@ class MapWatch:
         self._native = session.native
         self._completions = session.completions
         self._limit_warning = session.limit_warning
+        self._prompts = session.prompts
         self._process = os.getpid()
         self._changed = Condition()
         self._renew_at = RENEW_AT * RANDOM.uniform(SPREAD, 1)
@@ -216,6 +219,7 @@ class MapWatch:
             _running.discard(self)
 
     def _close_all(self) -> None:
+        self._prompts.close()
         self._metadata.close()
         with contextlib.suppress(NativeError):
             self._native.close(0)

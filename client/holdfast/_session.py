@@ -19,6 +19,7 @@ from holdfast._limits import Limits, Timeouts
 from holdfast._map_watch import MapWatch
 from holdfast._meta.credentials import TenantCredential
 from holdfast._meta.metadata_methods import AUTHENTICATE, GET_MAP, LIST_ACCESS_KEYS, OPEN_SPACE
+from holdfast._meta.prompt_counts import PromptCounts
 from holdfast._meta.space_binding import FaultTolerance, SpaceBinding
 from holdfast._meta.tls import Tls, pems_of
 from holdfast._meta.web_identity import RoleClient, WebIdentity
@@ -130,6 +131,7 @@ class Session:
         self.rdma = RdmaDriver(self.native, verbs, call_s, ports) if verbs and ports else None
         self.completions = Completions(self.native)
         self.limit_warning = ConnectionLimitWarning(self.native)
+        self.prompts = PromptCounts(self.metadata, self._metadata_s)
         self.watch = MapWatch(self, who.ticket.lifetime_ms / 1000)
         self.watch.start()
         self._finalizer = weakref.finalize(self, self.watch.abandon)
@@ -314,12 +316,13 @@ class Session:
         self._closed = True
         self._finalizer.detach()
         self.watch.stop()
-        self.metadata.close()
         try:
             self.native.close(int(deadline_s * 1000))
         except holdfast_native.NativeError as error:
             raise translated(error) from error
         finally:
+            self.prompts.close(deadline_s)
+            self.metadata.close()
             self.completions.close()
             self.watch.join(deadline_s)
             if self.rdma is not None:

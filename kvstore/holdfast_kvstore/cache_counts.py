@@ -4,9 +4,9 @@ The counts of a tenant are one vector. Those of a space are only its first four 
 is part of the protocol:
 
     0 to 3      blocks read, blocks stored, bytes served, bytes read from flash
-    4 to 6      block references: all, their number as estimated from the sample, and those sampled
+    4 to 6      prompts' blocks: all, their number as estimated from the sample, and those sampled
     7 + i       blocks that were evicted up to 2**i seconds after their last use, for i < 32
-    39 + i      references with a reuse distance of up to 2**(20 + i / 8) bytes, for i < 320
+    39 + i      prompts' blocks with a reuse distance of up to 2**(20 + i / 8) bytes, for i < 320
 """
 
 from __future__ import annotations
@@ -20,6 +20,10 @@ from numpy.typing import NDArray
 WINDOW_S = 3600
 """The time constant of the exponential decay, so that a sum covers about the last hour."""
 _IDLE_S_MAX = 24 * WINDOW_S
+REPORT_WAIT_S_MIN, REPORT_WAIT_S_MAX = 1.0, 60.0
+"""The bounds of the pause between a client's reports of prompts, which the leader chooses."""
+REPORTED_SPACES_MAX = 256
+"""The most spaces in one such report."""
 
 TRAFFIC = slice(0, 4)
 REFERENCES, SAMPLED, SAMPLES = 4, 5, 6

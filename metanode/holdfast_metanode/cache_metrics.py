@@ -20,7 +20,7 @@ METRICS = (
     Metric(
         "tenant_cache_hit_ratio",
         "gauge",
-        "Blocks read / blocks read or stored, over about the last hour",
+        "The hit rate: the share of the prompts' blocks that were usable, in about the last hour",
         ("tenant",),
     ),
     Metric(
@@ -44,7 +44,7 @@ METRICS = (
     Metric(
         "space_cache_hit_ratio",
         "gauge",
-        "The measured hit ratio of one space",
+        "The hit rate of one space",
         ("tenant", "space"),
     ),
 )
@@ -60,10 +60,11 @@ def cache_values(
     values: dict[str, Any] = {metric.name: {} for metric in METRICS}
     for (name,) in tenants:
         report = reports.of(view, view.tenant(name))
-        if not report.traffic.HasField("hit_rate"):
+        if not report.traffic.ListFields():
             continue
         values["tenant_cache_size_bytes"][name,] = report.size_bytes
-        values["tenant_cache_hit_ratio"][name,] = report.traffic.hit_rate
+        if report.traffic.HasField("hit_rate"):
+            values["tenant_cache_hit_ratio"][name,] = report.traffic.hit_rate
         values["tenant_cache_served_bytes"][name, "memory"] = report.traffic.memory_bytes
         values["tenant_cache_served_bytes"][name, "flash"] = report.traffic.flash_bytes
         if report.eviction_ages:

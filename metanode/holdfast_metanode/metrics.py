@@ -20,6 +20,7 @@ from holdfast_metanode import cache_metrics, usage_metrics
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import TlsFiles
 from holdfast_metanode.services.cache_reports import CacheReports
+from holdfast_metanode.services.hit_rates import hit_rates
 from holdfast_metanode.services.operators.node_info import member_statuses
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.state.namespace.slice_copies import find_reencoding, queued_owners
@@ -86,6 +87,7 @@ METRICS = (
         labels=("redundancy",),
     ),
     Metric("groups_to_move", "gauge", "Groups that wait for rebalancing, counted on each node"),
+    Metric("cache_hit_ratio", "gauge", "The hit rate of all tenants, in about the last hour"),
     # Garbage collection
     Metric("gc_steps", "counter", "Raft commands that the garbage collector proposed"),
     Metric("gc_failures", "counter", "Steps that failed and will be repeated"),
@@ -190,12 +192,14 @@ class MemberCollector(Collector):
             "groups_to_move": int(groups_to_move(cluster_map).sum()),
             "gc_slices_due": sum(1 for _ in islice(due, _DUE_COUNTED_MAX)),
         }
+        if (hit_rate := hit_rates(member, view).get(None)) is not None:
+            values["cache_hit_ratio"] = hit_rate
         settings = member.config.metrics
         if settings.listen is not None and is_private(settings.listen, settings.token):
             usages = [each.usage for each in heard.values() if each.usage is not None]
             now_ms = member.clock.unix_ms()
             usage = usage_metrics.usage_values(view, usages, member.share_bytes(), now_ms)
-            reports = CacheReports(member.cache, usages, member.clock.monotonic_ms())
+            reports = CacheReports(member, usages)
             tenants, spaces = usage["tenant_memory_bytes"], usage["space_memory_bytes"]
             values |= usage | cache_metrics.cache_values(view, reports, tenants, spaces)
         return values

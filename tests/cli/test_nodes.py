@@ -58,6 +58,8 @@ def test_what_is_not_known_of_a_node_is_a_dash() -> None:
     first, second = (
         dict(zip(NODE_COLUMNS, row, strict=True)) for row in node_rows((unknown, known))
     )
-    assert [first[name] for name in ("used", "of", "blocks", "hit rate", "heartbeat")] == ["-"] * 5
+    assert [first[name] for name in ("used", "of", "blocks", "keys found", "heartbeat")] == [
+        "-"
+    ] * 5
     assert first["groups"] == 3
     assert (second["used"], second["blocks"], second["heartbeat"]) == ("0 B", 0, "0.0 s ago")

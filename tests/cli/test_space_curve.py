@@ -59,7 +59,7 @@ def test_the_command_shows_a_tenant_its_own_curve_and_an_operator_any(local, loo
 
 def test_little_traffic_gives_a_measured_hit_rate_and_no_curve(local, tmp_path):
     run, key = runner(local, tmp_path / "context.toml"), local.admin.create_tenant("quiet").api_key
-    assert "no recent traffic" in run("space", "curve", "--tenant", "quiet").stderr
+    assert "no prompts recently" in run("space", "curve", "--tenant", "quiet").stderr
     with holdfast.connect(local.address, tenant="quiet", key=key, timeouts=PATIENT) as cluster:
         space = cluster.space("model", block_bytes=BLOCK_BYTES, create=True)
         report = loop_over(cluster, space, 20, times=2)

@@ -72,12 +72,12 @@ def test_the_counts_of_all_nodes_make_one_report(rig):
     report, curve = rig.report(), rig.curve()
     assert [curve[it] for it in (0.25, 0.5, 1, 2, 4, 8)] == [0, 0, 0.2, 0.2, 0.5, 0.5]
     assert rig.read_blocks() == 10_000
-    assert report.traffic.hit_rate == pytest.approx(0.25)
+    assert report.traffic.stored_blocks == pytest.approx(30_000, rel=0.03)
     assert report.traffic.memory_bytes == pytest.approx(2 * report.traffic.flash_bytes, rel=0.001)
     assert rig.leader.space_traffic(TENANT, 100 + TENANT, rig.now_s) == report.traffic
     assert [it.age_s for it in report.eviction_ages] == [16, 64]
     assert report.eviction_age_median_s == pytest.approx(32 * 2 ** (1 / 3))
-    assert not rig.report(TENANT + 1).traffic.HasField("hit_rate")
+    assert not rig.report(TENANT + 1).traffic.ListFields()
 
 
 def test_the_curve_is_interpolated_and_ends_at_the_horizon(rig):
@@ -94,7 +94,7 @@ def test_a_popular_block_in_the_sample_does_not_distort_the_curve(rig):
 @pytest.mark.parametrize("changes", [{"samples": 900}, {"sampled": 0.0, "reuses": {}}])
 def test_too_few_samples_give_no_curve(rig, changes):
     rig.send(stats(10, **changes))
-    assert rig.report().traffic.HasField("hit_rate") and not rig.curve()
+    assert rig.report().traffic.read_blocks and not rig.curve()
 
 
 def test_old_traffic_fades(rig):
@@ -138,3 +138,9 @@ def test_updates_are_small_and_rare_and_still_cover_every_tenant(rig):
     assert sent == [9, 19, 29, 39]
     assert all(beats[place].ByteSize() < 1.2 * UPDATE_BYTES_MAX for place in sent)
     assert all(rig.read_blocks(tenant) == 2500 for tenant in range(1, 101))
+
+
+def test_many_clients_are_told_to_report_less_often(rig):
+    assert [rig.leader.next_report_s(now_s) for now_s in (0, 1, 2)] == pytest.approx([1, 1, 1])
+    waits_s = [rig.leader.next_report_s(3) for _ in range(5000)]
+    assert waits_s[500] == pytest.approx(11) and waits_s[-1] == 60

@@ -185,9 +185,9 @@ def test_live_pages_keep_the_keyboards_place(page, local, cluster):
     blocks = space.allocate(1 << 16).blocks(indices=[0])
     space.put([b"key"], blocks)
     log_in(page, admin_token(local))
-    with repeating(lambda: space.get([b"key"], blocks)):
+    with repeating(lambda: space.match([b"key", b"absent"]) and space.get([b"key"], blocks)):
         hit_rate = page.get_by_role("group", name="Hit rate")
-        expect(hit_rate).to_contain_text("Blocks found 100 %")
+        expect(hit_rate).to_contain_text("Of the preceding hour 50 %")
     hit_rate.press("ArrowLeft")
     expect(hit_rate.locator(".chart-head")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
     follow(page, "Tenants")

@@ -87,6 +87,7 @@ def traffic(cluster, storage):
     def one_round():
         key = b"%d" % next(numbers)
         space.put([key], region.blocks(indices=[0]))
+        space.match([key, b"absent"])
         space.get([key, b"absent"], region.blocks(indices=[0, 1]))
         storage.Stat(path="kept")
         with pytest.raises(grpc.RpcError):
@@ -139,12 +140,12 @@ def test_top_shows_the_operator_every_tenant_and_node(live, tmp_path):
         return sample["total"]["hit_rate"] and sample["total"]["write_p99_s"] and sample
 
     sample = wait_for("traffic", busy, WAIT_S)
-    assert list(sample["nodes"].values()) == [sample["total"]]
-    assert 0 < sample["total"]["hit_rate"] < 1
+    assert list(sample["nodes"].values()) == [sample["total"] | {"hit_rate": None}]
+    assert sample["total"]["hit_rate"] == pytest.approx(0.5)
     assert 0 < sample["total"]["read_p50_s"] <= sample["total"]["read_p99_s"]
     assert sample["tenants"]["local"] == sample["total"]
-    hits_per_s = sample["total"]["hits_per_s"]
-    assert sample["total"]["read_bytes_per_s"] == pytest.approx(hits_per_s * len(BLOCK), rel=0.5)
+    reads_per_s = sample["total"]["hits_per_s"] / 2  # A block is found by a match and by a get.
+    assert sample["total"]["read_bytes_per_s"] == pytest.approx(reads_per_s * len(BLOCK), rel=0.5)
     assert sample["tenants"]["idle"]["requests_per_s"] == 0
     names = [line.split("\t")[0] for line in run("--deadline", "60", "top").stdout.splitlines()]
     assert sorted(names) == ["1 data-1", "NODE", "TENANT", "idle", "local"]
@@ -294,6 +295,7 @@ def test_the_hit_rate_curve_is_served_for_tenants_with_traffic(live):
     total, prefix = scrape(live.meta), META + "tenant_cache_"
     measured = total(prefix + "hit_ratio", tenant="local")
     assert measured == pytest.approx(0.5, abs=0.05)
+    assert total(META + "cache_hit_ratio") == pytest.approx(measured, abs=0.005)
     for scale in ("0.25", "4"):
         estimated = total(prefix + "estimated_hit_ratio", tenant="local", scale=scale)
         assert estimated == pytest.approx(measured, abs=0.05)

@@ -3,10 +3,13 @@
 import json
 import threading
 import urllib.request
+from collections.abc import Callable
 from contextlib import contextmanager
+from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from holdfast import LocalCluster
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
 
@@ -14,7 +17,7 @@ TOKEN = "a-token-for-the-metrics"
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def serve_metrics(local):
+def serve_metrics(local: LocalCluster) -> list[str]:
     """Restarts every daemon with a metrics port, and returns the addresses in order."""
     daemons = [*local.members, *local.data_nodes]
     addresses = [f"127.0.0.1:{port}" for port in free_ports(len(daemons))]
@@ -43,7 +46,7 @@ def scrape_text(address):
         return response.read().decode()
 
 
-def scrape(address):
+def scrape(address: str) -> Callable[..., Any]:
     """Returns a function that adds up the samples of a name that have the given labels."""
     families = text_string_to_metric_families(scrape_text(address))
     samples = [sample for family in families for sample in family.samples]

@@ -42,9 +42,11 @@ class SpaceAio:
         """See `Space.match`."""
         return await self._awaited(self._calls.match(keys, prefetch, deadline))
 
-    async def exists(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
+    async def exists(
+        self, keys: Keys, *, prompt: bool = False, deadline: float | None = None
+    ) -> ExistsResult:
         """See `Space.exists`."""
-        return await self._awaited(self._calls.exists(keys, deadline))
+        return await self._awaited(self._calls.exists(keys, prompt, deadline))
 
     async def touch(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
         """See `Space.touch`."""

@@ -31,7 +31,7 @@ from holdfast_native import Segments as NativeSegments
 R = TypeVar("R")
 _UINT32_MAX = 2**32 - 1
 _RETAIN_MS_MAX = 3_600_000
-_TOUCHES, _PREFETCHES, _MATCHES = 1, 2, 3
+_TOUCHES, _PREFETCHES, _MATCHES, _PROMPT = 1, 2, 3, 4
 """The lookup modes of the block protocol. They differ in their side effects on the data node."""
 
 
@@ -50,11 +50,24 @@ class SpaceCalls:
         self._put_ms = _milliseconds("put_s", session.timeouts.put_s)
 
     def match(self, keys: Keys, prefetch: bool, deadline: float | None) -> Call[int]:
-        mode = _MATCHES if prefetch else 0
-        return self._read_call(OperationKind.EXISTS, keys, deadline, _prefix, mode)
+        mode = _MATCHES if prefetch else _PROMPT
+        return self._read_call(OperationKind.EXISTS, keys, deadline, self._counted_prefix, mode)
 
-    def exists(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
-        return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult)
+    def exists(self, keys: Keys, prompt: bool, deadline: float | None) -> Call[ExistsResult]:
+        mode = _PROMPT if prompt else 0
+        return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult, mode)
+
+    def count_prompt(self, blocks: int, hit_blocks: int) -> None:
+        check_integer("blocks", blocks, 0, _UINT32_MAX)
+        check_integer("hit_blocks", hit_blocks, 0, blocks)
+        self._session.check_usable()
+        self._session.prompts.add(self._number, int(blocks), int(hit_blocks))
+
+    def _counted_prefix(self, raw: bytes, reasons: Mapping[str, int]) -> int:
+        prefix = ExistsResult(raw, reasons).prefix
+        if "cancelled" not in reasons:
+            self._session.prompts.add(self._number, len(raw), prefix)
+        return prefix
 
     def touch(self, keys: Keys, deadline: float | None) -> Call[ExistsResult]:
         return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult, _TOUCHES)
@@ -199,10 +212,6 @@ def _holder_number(holder: str) -> int:
         raise InvalidArgument(f"holder is a {type(holder).__name__}, it must be a str")
     digest = hashlib.blake2s(holder.encode(errors="surrogatepass"), digest_size=4).digest()
     return int.from_bytes(digest, "little") or 1
-
-
-def _prefix(raw: bytes, reasons: Mapping[str, int]) -> int:
-    return ExistsResult(raw, reasons).prefix
 
 
 def _stat_result(

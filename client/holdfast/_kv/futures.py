@@ -36,9 +36,11 @@ class SpaceFutures:
         """See `Space.match`."""
         return Pending(self._calls.match(keys, prefetch, deadline), self._completions)
 
-    def exists(self, keys: Keys, *, deadline: float | None = None) -> Pending[ExistsResult]:
+    def exists(
+        self, keys: Keys, *, prompt: bool = False, deadline: float | None = None
+    ) -> Pending[ExistsResult]:
         """See `Space.exists`."""
-        return Pending(self._calls.exists(keys, deadline), self._completions)
+        return Pending(self._calls.exists(keys, prompt, deadline), self._completions)
 
     def touch(self, keys: Keys, *, deadline: float | None = None) -> Pending[ExistsResult]:
         """See `Space.touch`."""

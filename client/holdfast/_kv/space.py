@@ -180,6 +180,8 @@ class Space:
     def match(self, keys: Keys, *, prefetch: bool = True, deadline: float | None = None) -> int:
         """Returns the length of the longest prefix of `keys` that is stored.
 
+        Each call counts as one prompt in the hit rate. For other lookups, use `exists`.
+
         Args:
             keys: The keys of a prompt's blocks, in order.
             prefetch: Whether the nodes start reading that prefix from flash, for the get that
@@ -188,9 +190,32 @@ class Space:
         """
         return self._calls.match(keys, prefetch, deadline).run()
 
-    def exists(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
-        """Returns which of `keys` are stored."""
-        return self._calls.exists(keys, deadline).run()
+    def exists(
+        self, keys: Keys, *, prompt: bool = False, deadline: float | None = None
+    ) -> ExistsResult:
+        """Returns which of `keys` are stored.
+
+        Args:
+            keys: The keys to look up.
+            prompt: Whether the keys count for the hit rate curve. See `count_prompt`.
+            deadline: Seconds after which the remaining keys count as missing.
+        """
+        return self._calls.exists(keys, prompt, deadline).run()
+
+    def count_prompt(self, blocks: int, hit_blocks: int) -> None:
+        """Counts a prompt in the hit rate, for a caller that cannot use `match`. It never blocks.
+
+            left, right = shards[0].exists(keys, prompt=True), shards[1].exists(keys)
+            shards[0].count_prompt(len(keys), min(left.prefix, right.prefix))
+
+        Call it once for each request, on one of its spaces, and pass `prompt=True` to the request's
+        first lookup in that space.
+
+        Args:
+            blocks: The length of the prompt.
+            hit_blocks: How many of those blocks the caller could use.
+        """
+        self._calls.count_prompt(blocks, hit_blocks)
 
     def touch(self, keys: Keys, *, deadline: float | None = None) -> ExistsResult:
         """Records a use of blocks without reading them, and returns which are stored.

@@ -123,7 +123,7 @@ class AdminClient(Closing):
     def activity(
         self, tenant: str = "", *, history_after_ms: int | None = None
     ) -> activity_pb2.ActivityReply:
-        """Returns the data nodes' throughput, hit rate and latency over the last seconds.
+        """Returns the data nodes' throughput and latency over the last seconds, and hit rates.
 
         Args:
             tenant: Whose traffic to report. By default it is the cluster's, by node and by tenant.

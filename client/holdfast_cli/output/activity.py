@@ -9,6 +9,7 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from holdfast_cli.output.cache_curve import hit_rate_text, hit_rate_value
 from holdfast_cli.output.console import (
     human_bytes,
     out,
@@ -21,7 +22,8 @@ from holdfast_proto import activity_pb2 as pb
 from holdfast_proto import meta_pb2 as meta
 
 _BARS = "▁▂▃▄▅▆▇█"
-_COLUMNS = ("READ", "WRITE", "REQ/S", "HITS", "READ P99", "WRITE P99", "THROTTLED", "BUSY/S")
+_COLUMNS = ("READ", "WRITE", "REQ/S", "READ P99", "WRITE P99", "THROTTLED", "BUSY/S")
+_TENANT_COLUMNS = ("TENANT", *_COLUMNS[:3], "HIT RATE", *_COLUMNS[3:])
 _Table = tuple[Sequence[str], list[Sequence[object]]]
 
 
@@ -51,12 +53,12 @@ def as_values(sample: Sample) -> dict[str, Any]:
 
 
 def _values(activity: pb.Activity) -> dict[str, float | None]:
-    rates, lookups = activity.rates, activity.rates.hits + activity.rates.misses
+    rates = activity.rates
     percentiles = ("read_p50_s", "read_p99_s", "write_p50_s", "write_p99_s")
     return {
         **{f"{it.name}_per_s": getattr(rates, it.name) for it in rates.DESCRIPTOR.fields},
         **{name: getattr(activity, name) or None for name in percentiles},
-        "hit_rate": rates.hits / lookups if lookups else None,
+        "hit_rate": hit_rate_value(activity),
     }
 
 
@@ -108,12 +110,12 @@ def _chart(name: str, activity: pb.ActivityReply, width: int) -> Text:
 def _tables(sample: Sample) -> Iterator[_Table]:
     activity = sample.activity
     if sample.tenant:
-        yield ("TENANT", *_COLUMNS), [(sample.tenant, *_cells(activity.now))]
+        yield _TENANT_COLUMNS, [_tenant_cells(sample.tenant, activity.now)]
         return
     tenants = sorted(sample.tenants, key=lambda it: (_rank(activity.tenants[it.name]), it.name))
     yield (
-        ("TENANT", *_COLUMNS, "MEMORY", "FLASH"),
-        [(it.name, *_cells(activity.tenants[it.name]), *_usage(it.usage)) for it in tenants],
+        (*_TENANT_COLUMNS, "MEMORY", "FLASH"),
+        [(*_tenant_cells(it.name, activity.tenants[it.name]), *_usage(it.usage)) for it in tenants],
     )
     nodes = sorted(sample.nodes, key=lambda it: (_rank(activity.nodes[it.id]), it.id))
     yield (
@@ -145,13 +147,17 @@ def _usage(usage: meta.TenantUsage) -> tuple[str, str]:
     return human_bytes(usage.memory_bytes), human_bytes(usage.flash_bytes)
 
 
+def _tenant_cells(name: str, activity: pb.Activity) -> tuple[object, ...]:
+    cells = _cells(activity)
+    return name, *cells[:3], hit_rate_text(activity), *cells[3:]
+
+
 def _cells(activity: pb.Activity) -> tuple[object, ...]:
     rates = activity.rates
     return (
         _rate(rates.read_bytes),
         _rate(rates.written_bytes),
         f"{rates.requests:.0f}",
-        percent(rates.hits, rates.hits + rates.misses),
         _latency(activity.read_p99_s),
         _latency(activity.write_p99_s),
         percent(min(rates.throttled, rates.requests), rates.requests),

@@ -1,4 +1,4 @@
-"""A tenant's hit rate curve, as a table and as JSON values."""
+"""Hit rates and a tenant's hit rate curve, as text and as JSON values."""
 
 from __future__ import annotations
 
@@ -6,9 +6,21 @@ import math
 
 from holdfast_cli.output.console import fields_of, human_bytes, percent
 from holdfast_proto import cache_pb2 as pb
+from holdfast_proto.activity_pb2 import Activity
+from holdfast_proto.meta_pb2 import StatusReply
 
 COLUMNS = ("cache size", "of today", "hit rate", "")
 _BAR_CELLS = 30
+
+
+def hit_rate_value(message: pb.CacheTraffic | Activity | StatusReply) -> float | None:
+    """Returns the hit rate, or None if there were no recent prompts."""
+    return message.hit_rate if message.HasField("hit_rate") else None
+
+
+def hit_rate_text(message: pb.CacheTraffic | Activity | StatusReply) -> str:
+    """Returns the hit rate as a percentage, or a dash."""
+    return percent(message.hit_rate, message.HasField("hit_rate"))
 
 
 def curve_rows(report: pb.CacheReport, *, with_bars: bool) -> list[tuple[str, ...]]:
@@ -16,7 +28,7 @@ def curve_rows(report: pb.CacheReport, *, with_bars: bool) -> list[tuple[str, ..
     rows: list[tuple[str, ...]] = []
     for point in (it for it in report.curve if math.log2(it.scale).is_integer()):
         bar = "█" * round(_BAR_CELLS * point.hit_rate) if with_bars else ""
-        measured = percent(report.traffic.hit_rate, 1)
+        measured = hit_rate_text(report.traffic)
         note = f" today, measured {measured}" if point.scale == 1 else ""
         scale = f"{point.scale:g}x" if point.scale >= 1 else f"1/{1 / point.scale:g}"
         cells = human_bytes(point.size_bytes), scale, percent(point.hit_rate, 1)
@@ -32,11 +44,10 @@ def curve_notes(report: pb.CacheReport) -> list[str]:
     )
     notes = [f"The cache of tenant {report.tenant} has {size} today: {basis}."]
     if not traffic.HasField("hit_rate"):
-        return [*notes, "There is no curve, because the data nodes report no recent traffic."]
-    blocks = traffic.read_blocks + traffic.stored_blocks
+        return [*notes, "There is no curve, because clients have looked up no prompts recently."]
     notes.append(
-        f"It read or stored {blocks:,} blocks in about the last {_duration(report.window_s)}, "
-        f"with a hit rate of {percent(traffic.hit_rate, 1)}."
+        f"Its prompts had {traffic.prompt_blocks:,} blocks in about the last "
+        f"{_duration(report.window_s)}, with a hit rate of {hit_rate_text(traffic)}."
     )
     if report.eviction_ages:
         age = _duration(report.eviction_age_median_s)
@@ -44,7 +55,7 @@ def curve_notes(report: pb.CacheReport) -> list[str]:
     if not report.curve:
         return [*notes, "There are too few samples for a curve: try again after more traffic."]
     sampled = _duration(report.sampled_s)
-    return [*notes, f"Sampling began {sampled} ago. Reuse of older blocks counts as a miss."]
+    return [*notes, f"Sampling began {sampled} ago. Older blocks that were evicted count as new."]
 
 
 def report_values(report: pb.CacheReport) -> dict[str, object]:
@@ -61,8 +72,9 @@ def report_values(report: pb.CacheReport) -> dict[str, object]:
 
 def _traffic_values(traffic: pb.CacheTraffic) -> dict[str, object]:
     return {
+        **fields_of(traffic, "prompt_blocks hit_blocks"),
         **fields_of(traffic, "read_blocks stored_blocks memory_bytes flash_bytes"),
-        "hit_rate": traffic.hit_rate if traffic.HasField("hit_rate") else None,
+        "hit_rate": hit_rate_value(traffic),
     }
 
 

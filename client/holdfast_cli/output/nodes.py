@@ -16,7 +16,7 @@ MEMBER_COLUMNS = ("member", "address", "role", "log index", "reachable", "versio
 GATEWAY_COLUMNS = ("gateway", "address", "version")
 NODE_COLUMNS = (
     "node", "state", "address", "host", "groups", "to move", "to rebuild", "used", "of", "blocks",
-    "hit rate", "heartbeat",
+    "keys found", "heartbeat",
 )  # fmt: skip
 _BRIEF_COLUMNS = ("node", "state", "host", "used", "of", "to move", "to rebuild", "durable fill")
 _STATES = {

@@ -14,7 +14,7 @@ _POINTS_MAX = 15 * 60 // STEP_S
 _RATES = tuple(field.name for field in pb.Rates.DESCRIPTOR.fields)
 
 
-def summarize(reports: Collection[pb.Traffic]) -> pb.Activity:
+def summarize(reports: Collection[pb.Traffic], hit_rate: float | None = None) -> pb.Activity:
     """Returns the sum of the rates, and the percentiles of all their requests together."""
     rates = {name: sum(getattr(each.rates, name) for each in reports) for name in _RATES}
     reads = _merged(each.read_latency for each in reports)
@@ -25,6 +25,7 @@ def summarize(reports: Collection[pb.Traffic]) -> pb.Activity:
         read_p99_s=_percentile_s(reads, 0.99),
         write_p50_s=_percentile_s(writes, 0.5),
         write_p99_s=_percentile_s(writes, 0.99),
+        hit_rate=hit_rate,
     )
 
 

@@ -17,6 +17,8 @@ _SAMPLES_MIN = 1000
 """The fewest sampled references for a curve. They give a standard error of about 0.02."""
 _SCALES = 2.0 ** (np.arange(-16, 13) / 4)
 """The cache sizes on a curve, from 1/16 to 8 times the current size."""
+_REPORTS_PER_S_MAX = 50
+"""The rate at which all clients together are asked to send their counts of prompts."""
 
 
 class CacheStatistics:
@@ -27,6 +29,7 @@ class CacheStatistics:
 
     def __init__(self) -> None:
         self._start(0)
+        self._report_due_s = 0.0
 
     def _start(self, term: int) -> None:
         self._term = term
@@ -56,6 +59,17 @@ class CacheStatistics:
         starts_s = [started_s for _, started_s in self._last_updates.copy().values()]
         return max(0, round(now_s - median(starts_s))) if starts_s else 0
 
+    def next_report_s(self, now_s: float) -> float:
+        """Returns how long a client that has sent its counts of prompts must wait to send more."""
+        wait_s = self._report_due_s + 1 / _REPORTS_PER_S_MAX - now_s
+        wait_s = min(max(wait_s, layout.REPORT_WAIT_S_MIN), layout.REPORT_WAIT_S_MAX)
+        self._report_due_s = now_s + wait_s
+        return wait_s
+
+    def looked_up_blocks(self, tenant: int, now_s: float) -> float:
+        """Returns the blocks of a tenant's recent prompts that data nodes have seen."""
+        return float(self._recent.get((tenant, 0), now_s)[layout.REFERENCES])
+
     def space_traffic(self, tenant: int, space: int, now_s: float) -> pb.CacheTraffic:
         return _traffic(self._recent.get((tenant, space), now_s))
 
@@ -82,7 +96,6 @@ def _traffic(counts: Counts) -> pb.CacheTraffic:
     return pb.CacheTraffic(
         read_blocks=round(read),
         stored_blocks=round(stored),
-        hit_rate=read / (read + stored) if round(read) + round(stored) else None,
         memory_bytes=round(max(0, served_bytes - flash_bytes)),
         flash_bytes=round(flash_bytes),
     )

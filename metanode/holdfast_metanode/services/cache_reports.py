@@ -7,13 +7,16 @@ from collections.abc import Sequence
 
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import Unavailable
-from holdfast_metanode.cluster.cache_statistics import CacheStatistics
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.usage import usage_loads
+from holdfast_metanode.state.prompts import hit_rate_of, recent_prompts
+from holdfast_metanode.state.tables import prompts_key
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import cache_pb2 as pb
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.command_pb2 import TenantRecord
+
+_UINT64_MAX = 2**64 - 1
 
 
 def read_cache_report(member: MemberContext, tenant: TenantRecord) -> pb.CacheReport:
@@ -27,18 +30,17 @@ def read_cache_report(member: MemberContext, tenant: TenantRecord) -> pb.CacheRe
                 "a moment"
             )
         loads = list(usage_loads(member, view.map()))
-        return CacheReports(member.cache, loads, now_ms).of(view, tenant)
+        return CacheReports(member, loads).of(view, tenant)
 
 
 class CacheReports:
     """Makes reports from one pass over `loads`, the last usage of each serving node."""
 
-    def __init__(
-        self, statistics: CacheStatistics, loads: Sequence[meta.NodeLoad], now_ms: int
-    ) -> None:
-        self._statistics = statistics
-        self._now_s = now_ms / 1000
-        self._sampled_s = statistics.sampled_s(self._now_s)
+    def __init__(self, member: MemberContext, loads: Sequence[meta.NodeLoad]) -> None:
+        self._statistics = member.cache
+        self._now_s = member.clock.monotonic_ms() / 1000
+        self._unix_ms = member.clock.unix_ms()
+        self._sampled_s = member.cache.sampled_s(self._now_s)
         self._nodes = len(loads)
         self._free_bytes = sum(max(0, it.capacity_bytes - it.used_bytes) for it in loads)
         self._space_memory, self._space_flash = Counter[int](), Counter[int]()
@@ -63,7 +65,16 @@ class CacheReports:
         report = self._statistics.report(tenant.number, quota if is_quota else usable, self._now_s)
         report.tenant, report.is_size_quota = tenant.name, is_quota
         report.sampled_s = self._sampled_s
+        self._add_prompts(report.traffic, view, prompts_key(tenant.number))
         for number, name in spaces.items():
             traffic = self._statistics.space_traffic(tenant.number, number, self._now_s)
+            self._add_prompts(traffic, view, prompts_key(tenant.number, number))
             report.spaces[name].CopyFrom(traffic)
         return report
+
+    def _add_prompts(self, traffic: pb.CacheTraffic, view: StateView, key: bytes) -> None:
+        counts = recent_prompts(view.reader, key, self._unix_ms)
+        if (rate := hit_rate_of(counts)) is not None:
+            traffic.hit_rate = rate
+            traffic.prompt_blocks = min(round(counts.prompt_blocks), _UINT64_MAX)
+            traffic.hit_blocks = min(round(counts.hit_blocks), _UINT64_MAX)

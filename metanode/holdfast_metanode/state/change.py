@@ -117,6 +117,7 @@ class Change(StateView):
     def delete_tenant(self, record: records.TenantRecord) -> None:
         self.writer.delete(tables.u32_key(tables.TENANTS, record.number))
         self.writer.delete(tables.TENANT_NAMES + record.name.encode())
+        self.writer.delete(tables.prompts_key(record.number))
 
     def put_space(
         self, tenant_number: int, name: str, number: int, record: records.SpaceRecord
@@ -128,6 +129,7 @@ class Change(StateView):
 
     def delete_space(self, tenant_number: int, name: str, number: int) -> None:
         self.writer.delete(tables.u32_key(tables.SPACES, number))
+        self.writer.delete(tables.prompts_key(tenant_number, number))
         name_key = tables.space_name_key(tenant_number, name)
         # A hidden space may have the name of a visible one.
         if self.writer.get(name_key) == number.to_bytes(4, "big"):

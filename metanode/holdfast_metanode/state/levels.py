@@ -38,8 +38,10 @@ MERGES = DISK_FAULTS
 """Adds the bases of clones, layers that store the paths to their changes, and merges."""
 TOPIC_TABLES = DISK_FAULTS
 """Adds topics that are kept as tables."""
+PROMPTS = 11
+"""Adds the counts of prompts, from which hit rates are computed."""
 
-LEVEL_MAX = DISK_FAULTS
+LEVEL_MAX = PROMPTS
 """The highest level that this build supports. Each command carries the level that it needs."""
 
 

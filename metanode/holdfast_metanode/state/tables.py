@@ -30,6 +30,8 @@ OWNERS = b"O"
 DELETED_TENANTS = b"D"
 SPACES = b"s"
 SPACE_NAMES = b"S"
+TENANT_PROMPTS = b"Mt"
+SPACE_PROMPTS = b"Ms"
 MOVES = b"g"
 FLASH_MARKS = b"F"
 MEMBERS = b"r"
@@ -124,6 +126,13 @@ def u64_of(key: bytes) -> int:
 def u32_of(key: bytes) -> int:
     """Returns the 32-bit number that follows a key's one-byte prefix."""
     return int.from_bytes(key[1:5], "big")
+
+
+def prompts_key(tenant_number: int, space_number: int = 0) -> bytes:
+    """Returns the key of the prompt counts of a space, or for space 0 of its whole tenant."""
+    if not space_number:
+        return u32_key(TENANT_PROMPTS, tenant_number)
+    return u32_key(SPACE_PROMPTS, tenant_number) + _U32.pack(space_number)
 
 
 def space_name_key(tenant_number: int, name: str) -> bytes:

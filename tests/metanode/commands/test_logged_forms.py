@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 from holdfast_metanode.commands.registry import OPERATIONS
 from holdfast_proto import (
     audit_pb2,
+    cache_pb2,
     meta_pb2,
     namespace_pb2,
     recovery_pb2,
@@ -42,6 +43,7 @@ FORMS: dict[str, type[Message]] = {
     "CountersRecord": records.CountersRecord,
     "TenantRecord": records.TenantRecord,
     "SpaceRecord": records.SpaceRecord,
+    "PromptCounts": cache_pb2.PromptCounts,
     "MoveRecord": records.MoveRecord,
     "SessionRecord": records.SessionRecord,
     "RegisterMember": records.RegisterMember,

@@ -360,6 +360,7 @@ _CALLS = {
     **_query("Tenancy.DescribeTenant", "tenant"),
     **_query("Tenancy.ReadActivity", "tenant"),
     **_query("Tenancy.ReadCacheReport", "tenant"),
+    **_query("Tenancy.CountPrompts"),
     **_query("Tenancy.ListGateways", protocol="sql"),
     **_act("Namespace.CreateVolume", _MANAGE_NEW, "volumes", name="lake-new"),
     **_query(

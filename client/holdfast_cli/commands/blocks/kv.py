@@ -110,7 +110,7 @@ def match(
     """
     with connection_of(context).cluster() as cluster:
         opened = cluster.space(space)
-        count = opened.match(StoredFile(opened, name).keys(0, blocks), prefetch=False)
+        count = opened.exists(StoredFile(opened, name).keys(0, blocks)).prefix
     print_json({"blocks": count} if as_json else count)
 
 

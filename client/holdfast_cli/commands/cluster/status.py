@@ -16,13 +16,13 @@ from holdfast_cli.commands.cluster.backup import backup_values, recovery_lines
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.options import AsJson
+from holdfast_cli.output.cache_curve import hit_rate_text, hit_rate_value
 from holdfast_cli.output.console import (
     counted,
     fields_of,
     human_bytes,
     human_time,
     out,
-    percent,
     print_json,
     rich_table,
     say,
@@ -120,15 +120,13 @@ def is_healthy(found: pb.StatusReply) -> bool:
 
 def as_values(found: pb.StatusReply) -> dict[str, Any]:
     """Returns the status as JSON values."""
-    hits = sum(node.load.hits for node in found.nodes)
-    lookups = hits + sum(node.load.misses for node in found.nodes)
     return {
         "cluster_id": found.cluster_id.hex(),
         **fields_of(found, "epoch group_count leader_id term commit_index applied_index level"),
         **fields_of(found, "level_max tenants spaces"),
         "recovery_mode": found.recovery.is_recovering,
         "backups": [backup_values(backup) for backup in found.backups],
-        "hit_rate": hits / lookups if lookups else None,
+        "hit_rate": hit_rate_value(found),
         "healthy": is_healthy(found),
         "data": data_health(found.survivals, found.scan),
         "scan": message_values(found.scan) if found.HasField("scan") else None,
@@ -167,12 +165,11 @@ def _job_row(job: dict[str, Any]) -> tuple[object, ...]:
 
 def _summary(found: pb.StatusReply) -> list[str]:
     loads = [node.load for node in found.nodes]
-    hits, misses = sum(load.hits for load in loads), sum(load.misses for load in loads)
     used = human_bytes(sum(load.used_bytes for load in loads))
     capacity = human_bytes(sum(load.capacity_bytes for load in loads))
     lines = [
         f"{counted(found.tenants, 'tenant')}, {counted(found.spaces, 'space')}; {used} of "
-        f"{capacity} used, hit rate {percent(hits, hits + misses)}",
+        f"{capacity} used, hit rate {hit_rate_text(found)}",
         f"cluster {found.cluster_id.hex()}, map epoch {found.epoch}, {found.group_count} groups",
     ]
     if not found.leader_id:

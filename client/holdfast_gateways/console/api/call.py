@@ -91,7 +91,11 @@ def plain(value: Any) -> Any:
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, Message):
-        return {it.name: plain(getattr(value, it.name)) for it in value.DESCRIPTOR.fields}
+        values = {it.name: plain(getattr(value, it.name)) for it in value.DESCRIPTOR.fields}
+        for it in value.DESCRIPTOR.fields:
+            if it.type == it.TYPE_DOUBLE and it.has_presence and not value.HasField(it.name):
+                values[it.name] = None  # An unknown hit rate, for example, is not 0.
+        return values
     if is_dataclass(value):
         return {it.name: plain(getattr(value, it.name)) for it in fields(value)}
     if isinstance(value, Mapping):

@@ -55,7 +55,3 @@ export function dateTime(unixMs) {
   const day = `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())}`;
   return `${day} ${clock(unixMs)}`;
 }
-
-export function hitRate({ hits, misses }) {
-  return hits + misses ? hits / (hits + misses) : null;
-}

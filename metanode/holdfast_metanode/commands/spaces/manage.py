@@ -1,16 +1,18 @@
-"""Creates and deletes spaces."""
+"""Creates and deletes spaces, and counts their prompts."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import CACHE, DURABLE, SpaceSpec
-from holdfast_kvstore.errors import QuotaExceeded
+from holdfast_kvstore.errors import NotFound, QuotaExceeded
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.prompts import add_prompts
 from holdfast_metanode.state.topology.moving import settle, widened
 from holdfast_metanode.state.topology.requirements import (
     check_durable_requirements,
@@ -126,6 +128,18 @@ def delete_space(change: Change, operation: records.DeleteSpace) -> records.Resu
     found = change.space(tenant, operation.name)
     remove_space(change, tenant, found)
     return records.Result(space=found)
+
+
+@declare("count_prompts", level=levels.PROMPTS)
+def count_prompts(change: Change, operation: records.CountPrompts) -> records.Result:
+    """Adds to the counts of a tenant and of those of its spaces that still exist."""
+    tenant = change.tenant_of_number(operation.tenant_number)
+    for number, counts in sorted(operation.spaces.items()):
+        with suppress(NotFound):
+            change.space_of_number(tenant, number)
+            for key in tables.prompts_key(tenant.number, number), tables.prompts_key(tenant.number):
+                add_prompts(change.writer, key, counts, change.now_ms)
+    return records.Result()
 
 
 def remove_space(change: Change, tenant: records.TenantRecord, space: records.SpaceRecord) -> None:

@@ -10,6 +10,7 @@ from functools import partial
 from holdfast_kvstore.errors import NotFound
 from holdfast_metanode.cluster.activity import STEP_S, by_tenant, summarize
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.hit_rates import hit_rates
 from holdfast_metanode.state.topology.moving import groups_to_move
 from holdfast_proto import activity_pb2 as pb
 from holdfast_proto import meta_pb2 as meta
@@ -27,17 +28,18 @@ def read_activity(
     reply = pb.ActivityReply(now=pb.Activity(time_ms=member.clock.unix_ms()))
     if request.HasField("history_after_ms"):
         reply.history.extend(member.activity.after(request.history_after_ms, tenant_number))
+    rates, tenants = _of_tenants(member, loads.values())
     if tenant_number is not None:
-        reply.now.MergeFrom(summarize(by_tenant(loads.values()).get(tenant_number, [])))
+        reply.now.MergeFrom(summarize(tenants.get(tenant_number, []), rates.get(tenant_number)))
         return reply
-    reply.now.MergeFrom(_of_cluster(member, loads.values()))
+    reply.now.MergeFrom(_of_cluster(member, loads.values(), rates.get(None)))
     for node_id, load in loads.items():
         reply.nodes[node_id].CopyFrom(summarize([load.traffic]))
     with member.machine.view() as view:
-        for number, reports in by_tenant(loads.values()).items():
+        for number, reports in tenants.items():
             with suppress(NotFound):  # The tenant was deleted a moment ago.
                 name = view.tenant_of_number(number).name
-                reply.tenants[name].CopyFrom(summarize(reports))
+                reply.tenants[name].CopyFrom(summarize(reports, rates.get(number)))
     return reply
 
 
@@ -51,15 +53,28 @@ async def _add_point(member: MemberContext) -> None:
         member.activity.clear()
         return
     loads = _recent_loads(member).values()
-    point: dict[int | None, pb.Activity] = {None: _of_cluster(member, loads)}
-    for number, reports in list(by_tenant(loads).items())[:_TENANTS_MAX]:
-        point[number] = summarize(reports)
+    rates, tenants = _of_tenants(member, loads)
+    point: dict[int | None, pb.Activity] = {None: _of_cluster(member, loads, rates.get(None))}
+    for number, reports in list(tenants.items())[:_TENANTS_MAX]:
+        point[number] = summarize(reports, rates.get(number))
         await asyncio.sleep(0)  # Yield, because Raft shares this event loop.
     member.activity.append(member.clock.unix_ms(), point)
 
 
-def _of_cluster(member: MemberContext, loads: Collection[meta.NodeLoad]) -> pb.Activity:
-    activity = summarize([load.traffic for load in loads])
+def _of_tenants(
+    member: MemberContext, loads: Collection[meta.NodeLoad]
+) -> tuple[dict[int | None, float], dict[int, list[pb.Traffic]]]:
+    """Returns `hit_rates`, and the traffic of each tenant that has some or has a hit rate."""
+    with member.machine.view() as view:
+        rates = hit_rates(member, view)
+    busy = by_tenant(loads)
+    return rates, busy | {it: [] for it in rates if it is not None and it not in busy}
+
+
+def _of_cluster(
+    member: MemberContext, loads: Collection[meta.NodeLoad], hit_rate: float | None
+) -> pb.Activity:
+    activity = summarize([load.traffic for load in loads], hit_rate)
     activity.chunks_to_rebuild = sum(load.chunks_to_rebuild for load in loads)
     with member.machine.view() as view:
         if view.bootstrapped():

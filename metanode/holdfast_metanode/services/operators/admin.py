@@ -21,6 +21,7 @@ from holdfast_metanode.cluster.rollback import report_rollback
 from holdfast_metanode.commands.tenants.manage import KEYS_MAX
 from holdfast_metanode.services.cache_reports import read_cache_report
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
+from holdfast_metanode.services.hit_rates import hit_rates
 from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.operators.node_info import (
@@ -74,6 +75,7 @@ class AdminService(AdminServicer):
             survivals = self._survivals.of(view, nodes) if bootstrapped else []
             recovery, backups = recovery_of(view.reader), kept_backups(view.reader)
             scan = member.scans.summary(view.reader)
+            hit_rate = hit_rates(member, view).get(None) if role_status.leads else None
         levels = [found.level_max for found in registered] or [LEVEL_MAX]
         reply = meta.StatusReply(
             cluster_id=cluster.cluster_id,
@@ -96,6 +98,7 @@ class AdminService(AdminServicer):
             backups=backups,
             problems=member.problems.current(),
             scan=scan,
+            hit_rate=hit_rate,
             gateways=member.gateways.announcements(member.clock.monotonic_ms()),
             durable_spaces=counters.durable_spaces,
             durable_chunk_bytes_max=demand.chunk_bytes_max,

@@ -25,6 +25,7 @@ from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.services.cache_reports import read_cache_report
 from holdfast_metanode.services.calls.callers import SITE_GATEWAY, authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
+from holdfast_metanode.services.hit_rates import count_prompts
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.survivals import survival_info
 from holdfast_metanode.services.tenants.new_space import (
@@ -102,6 +103,13 @@ class TenancyService(TenancyServicer):
         tenant, caller = await authenticate_writer(self._member)
         caller.require_tenant_key("reading the tenant's cache report")
         return read_cache_report(self._member, tenant)
+
+    @not_audited
+    async def CountPrompts(
+        self, request: cache.CountPromptsRequest, context: Any
+    ) -> cache.CountPromptsReply:
+        tenant, caller = await authenticate_writer(self._member)
+        return await count_prompts(self._member, tenant, caller, request)
 
     @not_audited
     async def ListGateways(

@@ -133,10 +133,12 @@ RULES: dict[bytes, Rule | None] = {
     ),
     tables.SNAPSHOT_NAMES: _tenant_at(1),
     tables.SPACE_NAMES: _tenant_at(1),
+    tables.SPACE_PROMPTS: _tenant_at(2),
     tables.SPACES: Rule(
         lambda _, value: SpaceSpec.decode(records.SpaceRecord.FromString(value).spec).tenant_number
     ),
     tables.TENANT_ACCESS_KEYS: _tenant_at(1),
+    tables.TENANT_PROMPTS: _tenant_at(2),
     tables.TOPIC_NAMES: _tenant_at(2),
     tables.TOPIC_ROWS: _id_at(2, keeps_id=False),
     tables.TOPICS: _id_at(2),

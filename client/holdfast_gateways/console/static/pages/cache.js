@@ -3,12 +3,12 @@
 import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { bytes, count, counted, duration, hitRate, NONE, percent } from "../format.js";
+import { bytes, count, counted, duration, NONE, percent } from "../format.js";
 import { nameColumn, numberColumn, table } from "../table.js";
 import { empty, heading, muted, picker, section, tile, url } from "../widgets.js";
 
 const share = (value) => percent(value == null ? null : Math.round(1000 * value) / 1000);
-const measured = (it) => hitRate({ hits: it.read_blocks, misses: it.stored_blocks });
+const measured = (it) => it.hit_rate;
 const scaleText = (scale) => `${Number(scale.toPrecision(2))}× today's size`;
 
 function shortAge(seconds) {
@@ -25,11 +25,11 @@ function tiles({ traffic, size_bytes: size, is_size_quota: isQuota }) {
   const served = traffic.memory_bytes + traffic.flash_bytes;
   const tier = (label, value) =>
     tile(label, bytes(value), served ? `${share(value / served)} of the bytes` : "No reads");
-  const blocks = counted(traffic.read_blocks + traffic.stored_blocks, "block");
+  const blocks = counted(traffic.prompt_blocks, "block");
   return h(
     "div.tiles",
     { "data-key": "tiles" },
-    tile("Hit rate", share(measured(traffic)), `Of ${blocks}`),
+    tile("Hit rate", share(measured(traffic)), `Of ${blocks} in prompts`),
     tile("Today's size", bytes(size), isQuota ? "What the quota allows" : "In use or free"),
     tier("Served from memory", traffic.memory_bytes),
     tier("Served from flash", traffic.flash_bytes),
@@ -95,14 +95,14 @@ function evictions({ eviction_ages: ages, eviction_age_median_s: median }) {
 /** A row stands for one or more spaces, whose figures are added up. */
 function columns(name, cell) {
   const sum = (value) => (row) => row.spaces.reduce((total, it) => total + value(it), 0);
-  const [read, stored] = [sum((it) => it.read_blocks), sum((it) => it.stored_blocks)];
-  const rate = (row) => hitRate({ hits: read(row), misses: stored(row) }) ?? -1;
+  const [hits, blocks] = [sum((it) => it.hit_blocks), sum((it) => it.prompt_blocks)];
+  const rate = (row) => (blocks(row) ? hits(row) / blocks(row) : -1);
   const size = (title, value, style = "number.optional") =>
     numberColumn(title, sum(value), bytes, style);
   return [
     nameColumn(name, cell),
     numberColumn("Hit rate", rate, (it) => (it < 0 ? muted(NONE) : share(it))),
-    numberColumn("Blocks read", read, count, "number.extra"),
+    numberColumn("Blocks read", sum((it) => it.read_blocks), count, "number.extra"),
     size("From memory", (it) => it.memory_bytes),
     size("From flash", (it) => it.flash_bytes),
     size("Memory used", (it) => it.usage.memory_bytes, "number"),

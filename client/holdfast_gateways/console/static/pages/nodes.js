@@ -61,7 +61,7 @@ function dataNodes({ nodes: rows, activity }) {
     { name: "State", sort: (it) => it.state, cell: (it) => [badge(...STATES[it.state]), work(it)] },
     { ...capacity("Blocks", "", false), style: "number.extra" },
     capacity("Durable", "durable_", true),
-    ...trafficColumns((it) => activity?.nodes[it.id]),
+    ...trafficColumns((it) => activity?.nodes[it.id]).slice(0, 3),
     { name: "Actions", style: "buttons", cell: drainButton },
   ];
   const search = (it) => `${it.id} ${it.host} ${it.rack} ${it.tcp_address} ${it.state}`;

@@ -147,6 +147,7 @@ function faultTolerance({ survivals, leader_id }) {
 function busiest(activity) {
   const weight = ([, { rates }]) => rates.read_bytes + rates.written_bytes + rates.requests;
   const rows = Object.entries(activity.tenants)
+    .filter(weight)
     .sort((a, b) => weight(b) - weight(a))
     .slice(0, BUSIEST_MAX);
   const columns = [

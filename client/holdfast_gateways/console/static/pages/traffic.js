@@ -2,7 +2,7 @@
 
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { byteRate, hitRate, latency, NONE, percent, rate } from "../format.js";
+import { byteRate, latency, NONE, percent, rate } from "../format.js";
 import { empty, muted, section } from "../widgets.js";
 
 const CHARTS = [
@@ -32,8 +32,8 @@ const CHARTS = [
     title: "Hit rate",
     format: percent,
     peakMin: 1,
-    emptyText: "No lookups",
-    series: [{ name: "Blocks found", value: (it) => hitRate(it.rates) }],
+    emptyText: "No prompts",
+    series: [{ name: "Of the preceding hour", value: (it) => it.hit_rate }],
   },
   {
     title: "Requests",
@@ -71,6 +71,6 @@ export function trafficColumns(activityOf) {
     column("Read", (it) => it.rates.read_bytes || null, byteRate, "number"),
     column("Write", (it) => it.rates.written_bytes || null, byteRate, "number.optional"),
     column("Read p99", (it) => it.read_p99_s || null, latency, "number.optional"),
-    column("Hit rate", (it) => hitRate(it.rates), percent, "number.extra"),
+    column("Hit rate", (it) => it.hit_rate, percent, "number.extra"),
   ];
 }
