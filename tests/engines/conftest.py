@@ -10,6 +10,7 @@ import pytest
 
 import holdfast
 from tests.support.engines.advice import Advice
+from tests.support.engines.counted_prompts import CountedPrompts
 from tests.support.engines.settings import PATIENT, settings_for
 from tests.support.shared_cluster import reset
 
@@ -45,6 +46,12 @@ def reach(engine_cluster: holdfast.LocalCluster) -> dict[str, Any]:
 def advice(monkeypatch: pytest.MonkeyPatch) -> Advice:
     """What the test's integrations touch, prefetch and retain."""
     return Advice(monkeypatch)
+
+
+@pytest.fixture
+def prompts(monkeypatch: pytest.MonkeyPatch) -> CountedPrompts:
+    """What the test's integrations count for the hit rate."""
+    return CountedPrompts(monkeypatch)
 
 
 @pytest.fixture

@@ -64,6 +64,13 @@ def test_stores_have_the_positions_of_the_lookup_which_touches_its_hits(start, m
     assert advice.positions() == {names[place].encode(): place for place in (0, 1, 2, 4, 5)}
 
 
+def test_a_lookup_counts_the_chunks_that_all_shards_have_once(start, model, prompts) -> None:
+    server, left, right = start(), keys(model, 6, rank=0), keys(model, 6, rank=1)
+    save_known(server, left[:5] + right[:2] + right[3:])
+    assert sum(server.found(left + right)) == 10
+    assert prompts.counts == [(2, 6)]
+
+
 def test_a_running_server_finds_what_another_stored_later(start: Start, model: str) -> None:
     one, other = start(), start()
     names = keys(model, 3)

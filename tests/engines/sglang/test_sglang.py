@@ -92,6 +92,16 @@ def test_pages_come_back_as_they_were_and_nothing_else_is_touched(
     assert [place.page_bytes(number) for number in range(6)] == wanted
 
 
+def test_only_the_first_lookup_of_a_request_on_the_first_rank_counts(make: Make, prompts) -> None:
+    pool, keys, settings = mla_pool(), page_keys(5), {"weights_id": "counted"}
+    configs = [Config(tp_rank=rank, tp_size=2, is_mla_model=True) for rank in range(2)]
+    ranks = [make(pool, config=config, settings=settings) for config in configs]
+    assert ranks[0].save("kv", keys[:3], pool.slots([0, 1, 2]), 0) == [True] * 3
+    for request in ("a", "b", "a", ""):
+        assert [rank.match_prefix(keys, [], request).pages for rank in ranks] == [3, 3]
+    assert prompts.counts == [(3, 5), (3, 5)] and prompts.sampled == [5, 5]
+
+
 def test_what_is_not_stored_is_a_miss_and_ends_the_prefix(make: Make) -> None:
     pool = mha_pool()
     backend = make(pool)

@@ -111,6 +111,11 @@ class Request:
         return len(self.tokens)
 
     @property
+    def num_prompt_tokens(self) -> int:
+        """All tokens, since the stand-in generates none."""
+        return len(self.tokens)
+
+    @property
     def block_hashes(self) -> Sequence[bytes]:
         """Each covers all tokens before its end."""
         found, parent = [], b"none"

@@ -157,6 +157,16 @@ def fill(scheduler: Scheduler, seed: int) -> npt.NDArray[np.uint8]:
 # ---------------------------------------------------------------------------- store and load
 
 
+def test_a_request_counts_once_with_its_whole_prompt(start: Start, prompts) -> None:
+    engine, names = start(), keys(6)
+    engine.save(names[:4], [0, 1, 2, 3])
+    for request in ("a", "b", "b"):
+        engine.tier.lookup(names[1], request, [*names, *keys(6, group=1)])
+        engine.tier.end_step()
+    wait_for("the counts", lambda: len(prompts.counts) == 2, WAIT_S)
+    assert prompts.counts == [(4, 6), (4, 6)] and prompts.sampled == [6, 6]
+
+
 @pytest.mark.parametrize("transport", ["tcp", "shm"])
 def test_what_one_engine_stores_a_fresh_one_loads(start: Start, transport: str) -> None:
     first = start({"transport": transport})

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from holdfast import Keys, Pending, Region, Segments, Space, Status
+from holdfast import ExistsResult, Keys, Pending, Region, Segments, Space, Status
 from holdfast.engines._core.circuit_breaker import CircuitBreaker
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
@@ -100,11 +101,19 @@ class SpaceHandle:
             for region in regions:
                 space.preregister(region, wait=False)
 
-    def exists(self, keys: Keys) -> PendingCall:
+    def exists(self, keys: Keys, *, prompt: bool = False) -> PendingCall:
+        """Starts a lookup. `prompt` marks the one that belongs to a later `count_prompt`."""
+        return self._start("lookup", keys, _FOUND, partial(self.start_lookup, keys, prompt))
+
+    def start_lookup(self, keys: Keys, prompt: bool, space: Space) -> Pending[ExistsResult]:
         deadline_s = self._connection.settings.lookup_deadline_ms / 1000
-        return self._start(
-            "lookup", keys, _FOUND, lambda space: space.futures.exists(keys, deadline=deadline_s)
-        )
+        return space.futures.exists(keys, prompt=prompt, deadline=deadline_s)
+
+    def count_prompt(self, blocks: int, hit_blocks: int) -> None:
+        """Counts a request in the cluster's hit rate, if the space is open."""
+        if (space := self._space) is not None:
+            with suppress(HoldfastError):
+                space.count_prompt(blocks, hit_blocks)
 
     @property
     def load_s(self) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from threading import Lock
@@ -83,6 +83,8 @@ class Batch:
         self.names = names
         self.views = views
         self.until = until
+        self.count_prompt: Callable[[int, int], None] | None = None
+        """For a lookup: takes the number of the prompt's chunks, and of the usable ones."""
         self._on_done = on_done
         self._lock = Lock()
         self._good = [False] * len(names)
@@ -110,7 +112,21 @@ class Batch:
             last = self._open == 0
         if last:
             self.views = ()
+            if self.count_prompt is not None:
+                self.count_prompt(*self._chunks_and_hits())
             self._on_done(self, self._completion())
+
+    def _chunks_and_hits(self) -> tuple[int, int]:
+        """A lookup lists a prompt's chunks in order, for each KV shard of each group. A chunk is
+        usable if all shards have it and those before it. The group with the longest such prefix
+        counts, because one with a sliding window does not need its first chunks."""
+        groups: dict[str, dict[int, list[bool]]] = defaultdict(lambda: defaultdict(list))
+        for name, is_found in zip(self.names, self._good, strict=True):
+            if name is not None:
+                groups[name.family.rpartition("@")[2]][name.rank].append(is_found)
+        shards = [it.values() for it in groups.values()]
+        hits = max(min([*found, False].index(False) for found in it) for it in shards)
+        return max(len(found) for it in shards for found in it), hits
 
     def _completion(self) -> Completion:
         if not self.kind.moves_bytes:

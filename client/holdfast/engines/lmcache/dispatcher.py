@@ -88,7 +88,7 @@ class Call:
         handle, size = self.shelf.handle, self.shelf.size
         keys = [name.part(part, size.parts) for name in self.names() for part in range(size.parts)]
         if self.batch.kind is Kind.LOOKUP:
-            return None, handle.exists(keys)
+            return None, handle.exists(keys, prompt=True)
         if self.batch.kind is Kind.DELETE:
             return None, handle.delete(keys)
         loads = self.batch.kind is Kind.LOAD
@@ -213,6 +213,8 @@ class Dispatcher:
         elif batch.kind is Kind.SAVE:
             cut = partial(Call.cut_save, positions=self._positions.of(batch.names))
         calls = [call for shelf, at in shelves.items() for call in cut(batch, shelf, at)]
+        if batch.kind is Kind.LOOKUP and calls:
+            batch.count_prompt = calls[0].shelf.handle.count_prompt
         batch.begun(len(calls))
         self._queues[batch.kind].extend(calls)
         batch.ended()  # The planning step counts as one call.

@@ -22,13 +22,21 @@ from holdfast.engines._core.space_handle import CLOSE_S, SpaceHandle
 from holdfast.engines._identity.lazy_fields import LazyFields, Opening
 from holdfast.engines.sglang.engine import Engine, WeightsInUse, name_of_weights
 from holdfast.engines.sglang.hinted import HintedPrompts
-from holdfast.engines.sglang.identity import check_keys, is_writer, label_of, pool_fields
+from holdfast.engines.sglang.identity import (
+    check_keys,
+    is_first_rank,
+    is_writer,
+    label_of,
+    pool_fields,
+)
 from holdfast.engines.sglang.page_layout import Numbers, layout_of_flat_page, layout_of_pool
 from holdfast.engines.sglang.page_store import HostPages, PageStore
 from holdfast.engines.sglang.settings import SglangSettings
 from holdfast.errors import HoldfastError
+from holdfast_kvstore.runtime.lru import LruCache
 
 T = TypeVar("T")
+_COUNTED_MAX = 16_384
 _KV = "kv"
 _ALL_PAGES = "all_pages"
 _TRAILING_PAGES = "trailing_pages"
@@ -119,6 +127,7 @@ class Backend:
         self._leases: KvLeases[str, str] = KvLeases(self._connection, self._locate)
         self._hinted = HintedPrompts(self._leases, time.monotonic)
         self._last_envelope: object = None
+        self._counted: LruCache[str, bool] = LruCache(_COUNTED_MAX)
         self._has_prefixes: bool | None = None
         """Whether SGLang passes each call's preceding page keys; None until the first write."""
 
@@ -176,9 +185,19 @@ class Backend:
 
     # ------------------------------------------------------------------------ calls
 
-    def match_prefix(self, keys: Sequence[str], transfers: Sequence[Transfer]) -> RestorablePrefix:
-        """Looks up how much of the prefix `keys` all pools can restore."""
-        return self._guarded(_NOWHERE, keys, partial(self._match_prefix, transfers=transfers))
+    def match_prefix(
+        self, keys: Sequence[str], transfers: Sequence[Transfer], request: str = ""
+    ) -> RestorablePrefix:
+        """Looks up how much of the prefix `keys` all pools can restore.
+
+        SGLang asks on every rank, and again while a request is queued. Only the first rank's first
+        lookup for the id `request` counts in the hit rate.
+        """
+        if is_prompt := bool(request) and is_first_rank(self._config):
+            is_prompt = not self._counted.peek(request)
+            self._counted.put(request, True)
+        match = partial(self._match_prefix, transfers=transfers, is_prompt=is_prompt)
+        return self._guarded(_NOWHERE, keys, match)
 
     def load(self, pool: str, keys: Sequence[str], slots: Numbers) -> list[bool]:
         """Reads pages into `slots` (int64[keys * page tokens]), and returns which were read."""
@@ -260,12 +279,14 @@ class Backend:
             return [False] * len(keys)
         return self._guarded([False] * len(keys), keys, lambda named: call(store, named).tolist())
 
-    def _match_prefix(self, keys: Sequence[str], transfers: Sequence[Transfer]) -> RestorablePrefix:
+    def _match_prefix(
+        self, keys: Sequence[str], transfers: Sequence[Transfer], is_prompt: bool
+    ) -> RestorablePrefix:
         main_store = self._stores.get(_KV)
         if main_store is None:
             self.counters.add("pages_of_refused_pools", len(keys))
             return _NOWHERE
-        main = main_store.exist(keys)
+        main = main_store.exist(keys, prompt=is_prompt)
         pages = prefix_of(main)
         others = []
         for transfer in transfers:
@@ -282,6 +303,8 @@ class Backend:
             others.append(PoolPages(transfer.pool, stored, trailing))
         prefix = restorable_prefix(main, others)
         usable = keys[: prefix.pages]
+        if is_prompt:
+            main_store.count_prompt(len(keys), prefix.pages)
         main_store.prefetch(usable)
         for other in others:
             if (store := self._stores.get(other.name)) is not None:

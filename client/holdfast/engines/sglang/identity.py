@@ -68,6 +68,11 @@ def is_replicated(pool_name: str, pool: Any, config: Any) -> bool:
     )
 
 
+def is_first_rank(config: Any) -> bool:
+    """Returns whether this rank is the first of those that serve a request together."""
+    return not any(getattr(config, name, 0) for name in ("tp_rank", "pp_rank", "attn_cp_rank"))
+
+
 def is_writer(pool_name: str, pool: Any, config: Any) -> bool:
     """Returns whether this rank stores the pool's pages. Only one rank stores replicated pages."""
     if not is_replicated(pool_name, pool, config):

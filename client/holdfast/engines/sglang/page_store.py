@@ -141,11 +141,17 @@ class PageStore:
     def page_bytes(self) -> int:
         return self.pages.layout.page_bytes
 
-    def exist(self, keys: Sequence[str]) -> Mask:
-        names = block_names(keys, self.pages.parts)
-        return self._all(
-            "lookup", len(keys), lambda handle: [handle.exists(part) for part in names]
-        )
+    def exist(self, keys: Sequence[str], *, prompt: bool = False) -> Mask:
+        names = list(enumerate(block_names(keys, self.pages.parts)))
+
+        def start(handle: SpaceHandle) -> list[PendingCall]:
+            return [handle.exists(it, prompt=prompt and not part) for part, it in names]
+
+        return self._all("lookup", len(keys), start)
+
+    def count_prompt(self, pages: int, hit_pages: int) -> None:
+        if (handle := self._opening.handle()) is not None:
+            handle.count_prompt(pages, hit_pages)
 
     def locate(self, keys: Sequence[str]) -> list[tuple[SpaceHandle, list[bytes]]]:
         """Returns the pool's space, if it is known, and the pages' blocks in prefix order."""

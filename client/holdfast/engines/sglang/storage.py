@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import uuid
 from collections.abc import Sequence
 from typing import Any
 
@@ -110,8 +111,9 @@ class HoldfastStorage(HiCacheStorage):
         transfers: list[PoolTransfer],
         extra_info: HiCacheStorageExtraInfo | None,
     ) -> RestorablePrefix:
-        found = self.backend.match_prefix(keys, [_transfer(each) for each in transfers])
         extra = getattr(extra_info, "extra_info", None) or {}
+        request = extra.get("request_id") or uuid.uuid4().hex
+        found = self.backend.match_prefix(keys, [_transfer(each) for each in transfers], request)
         self.backend.follow_hints(extra.get("kv_hints"), _prefix(extra_info) or (), keys)
         return found
 

@@ -120,7 +120,7 @@ class HoldfastTier(SecondaryTierManager):
 
     def lookup(self, key: bytes, req_context: Any) -> LookupResult:
         """Returns RETRY until the cluster has responded. The lookup is sent at the step's end."""
-        return _RESULTS[self.tier.lookup(key, req_context.req_id)]
+        return _RESULTS[self.tier.lookup(key, req_context.req_id, _key_ends(req_context))]
 
     def on_schedule_end(self, context: Any) -> None:
         self.tier.end_step()
@@ -196,9 +196,14 @@ class HoldfastTier(SecondaryTierManager):
         return None if stats.is_empty() else stats
 
 
+def _key_ends(req_context: Any) -> dict[bytes, int]:
+    """Returns a request's keys with their end tokens. vLLM has a method only from 0.36 on."""
+    return getattr(req_context, "_offload_key_positions", {})
+
+
 def _preceding(req_context: Any, keys: list[bytes]) -> list[bytes]:
-    """Returns the request's keys before `keys`. vLLM has a method for that only from 0.36 on."""
-    ends: dict[bytes, int] = getattr(req_context, "_offload_key_positions", {})
+    """Returns the request's keys before `keys`."""
+    ends = _key_ends(req_context)
     first_end = min((ends.get(key, 0) for key in keys), default=0)
     return [key for key, end in ends.items() if end < first_end]
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import takewhile
 
 import numpy as np
@@ -63,6 +64,8 @@ class Tier:
         self._clock = clock
         self._counters = connection.counters
         self._since: dict[str, float] = {}
+        self._counted: set[str] = set()
+        """The running requests that have been counted in the cluster's hit rate."""
         self._waits_until: float | None = None
         self._generation = b""
         self._empty = True
@@ -104,16 +107,21 @@ class Tier:
 
     def request_ended(self, request: str) -> None:
         self._since.pop(request, None)
+        self._counted.discard(request)
         self._prefixes.pop(request, None)
 
-    def lookup(self, key: bytes, request: str) -> LookupState:
-        """Returns the cached state of `key`. An unknown key is looked up by `end_step`."""
+    def lookup(self, key: bytes, request: str, prompt: Iterable[bytes] = ()) -> LookupState:
+        """Returns the cached state of `key`. An unknown key is looked up by `end_step`. `prompt`
+        has all the request's keys in order, and is read only by the request's first lookup."""
         self._use()
         if self._open_handle() is None:
             if self._still_opens():
                 return LookupState.LATER
             self._counters.bad("lookup", 1, "not_open")
             return LookupState.MISS
+        if request not in self._counted:
+            self._counted.add(request)
+            self._count_prompt([it for it in prompt if it.endswith(key[-_GROUP_BYTES:])])
         answer = self._lookup_cache.look(key, self._since.setdefault(request, self._clock()))
         if answer is None:
             self._counters.bad("lookup", 1, "no_room")
@@ -136,6 +144,17 @@ class Tier:
                 continue
             names = self._rows.names(keys, self._generation)
             self._asked.append((keys, PartCalls([handle.exists(part) for part in names])))
+
+    def _count_prompt(self, keys: Sequence[bytes]) -> None:
+        """Counts a prompt in the hit rate. That takes a lookup of its own, because the engine asks
+        for no key after a miss, and the `LookupCache` answers for the nodes."""
+        if not keys or (handle := self._open_handle()) is None:
+            return
+        parts = enumerate(self._rows.names(keys[: self._keys_per_call], self._generation))
+        calls = PartCalls(
+            [handle.attempt(it, partial(handle.start_lookup, it, not part)) for part, it in parts]
+        )
+        calls.when_done(lambda: handle.count_prompt(len(keys), calls.outcome().prefix))
 
     def _collect_lookups(self) -> None:
         still: list[tuple[list[bytes], PartCalls]] = []

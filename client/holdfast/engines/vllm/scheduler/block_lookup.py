@@ -35,9 +35,11 @@ class Lookup:
         keys: Mapping[int, Sequence[bytes]],
         places: Mapping[int, Sequence[int]],
         now: float,
+        prompt_group: int | None = None,
     ) -> None:
         """Starts the lookups at the monotonic time `now`. For each KV group, `handles` has its
-        spaces, `keys` the keys of all its blocks, and `places` the indices of those to look up."""
+        spaces, `keys` the keys of all its blocks, and `places` the indices of those to look up.
+        The first space of `prompt_group` counts the keys for the hit rate curve."""
         self.keys = keys
         self.places = places
         self.asked_at = now
@@ -45,7 +47,9 @@ class Lookup:
         for group, wanted in places.items():
             some = [keys[group][place] for place in wanted]
             self._started[group] = [
-                it.exists(stored_keys(it, some)) for it in handles[group] if some
+                it.exists(stored_keys(it, some), prompt=group == prompt_group and not shard)
+                for shard, it in enumerate(handles[group])
+                if some
             ]
         self._calls = [call for calls in self._started.values() for call in calls]
 

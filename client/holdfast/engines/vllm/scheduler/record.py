@@ -110,6 +110,10 @@ class Record:
     until the digest is known."""
     asked_again: bool = False
     """Whether the lookup replaces a stale one. Its result is then used regardless of its age."""
+    cached_tokens: int = 0
+    """The tokens that the engine had in its own cache when it last asked for a hit."""
+    was_looked_up: bool = False
+    was_counted: bool = False
 
     @property
     def hashes(self) -> int:

@@ -18,6 +18,7 @@ from holdfast.engines.vllm.scheduler.cost_model import CostModel
 from holdfast.engines.vllm.scheduler.generation import Generation
 from holdfast.engines.vllm.scheduler.groups import KvGroup, is_plain, longest_hit, stored_groups
 from holdfast.engines.vllm.scheduler.holds import BlockPool, Holds, KnownKeys
+from holdfast.engines.vllm.scheduler.prompt_counter import PromptCounter
 from holdfast.engines.vllm.scheduler.record import (
     BoundaryState,
     EngineRequest,
@@ -105,6 +106,7 @@ class SchedulerSide:
         self._warmer = Warmer(
             self._groups, align, hashing.tokens, self.spaces, self._holds, self._cost_model
         )
+        self._prompts = PromptCounter(self._groups, align, self.spaces)
         self._loads: list[Load] = []
         self._newly_stored: deque[tuple[EngineRequest, Blocks]] = deque(maxlen=_EVENTS_MAX)
         self._step = 0
@@ -144,7 +146,7 @@ class SchedulerSide:
             # After a failed load, the engine had no room for the next offer. Stop offering: vLLM
             # still counts the failed load's blocks as used, so a long prompt would wait forever.
             record.loads = False
-        record.offered = None
+        record.offered, record.cached_tokens = None, computed
         if not record.loads:
             return 0, False
         if record.lookup is None or self._is_old(record, record.lookup):
@@ -228,6 +230,7 @@ class SchedulerSide:
             record = self._records.get(name)
             if record is not None:
                 record.scheduled = True
+                self._prompts.scheduled(record)
                 if self._may_save(record):
                     computed = record.request.num_computed_tokens + tokens
                     self._saves.plan(record, computed, partial(table_of, name))
@@ -369,7 +372,8 @@ class SchedulerSide:
                 ]
                 for it in self._groups
             }
-            record.lookup = Lookup(handles, keys, places, self._clock())
+            prompt_group = self._prompts.prompt_group(record)
+            record.lookup = Lookup(handles, keys, places, self._clock(), prompt_group)
             self._warmer.asked(record)
 
     def _ends_at(self, record: Record, computed: int) -> bool:
