@@ -40,13 +40,13 @@ help:  ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' \
 		| awk -F '\t' '{printf "  %-17s %s\n", $$1, $$2}'
 
-# Variables of `make run`, all optional: TRACE=path, BLOCK_KIB=, ARENA_MIB=, KILL=0
+# Variables of `make run`, all optional: TRACE=path, BLOCK_KIB=, ARENA_MIB=, KILL=0, SESSIONS=
 run_options := $(if $(TRACE),--trace '$(TRACE)') $(if $(BLOCK_KIB),--block-kib $(BLOCK_KIB)) \
 	$(if $(ARENA_MIB),--arena-mib $(ARENA_MIB)) $(if $(KILL),--kill $(KILL)) \
-	$(if $(REDUNDANCY),--redundancy '$(REDUNDANCY)')
+	$(if $(REDUNDANCY),--redundancy '$(REDUNDANCY)') $(if $(SESSIONS),--sessions $(SESSIONS))
 
 .PHONY: run
-run: install  ## replay the trace on a real cluster (TRACE= BLOCK_KIB= ARENA_MIB= KILL=0 REDUNDANCY=single)
+run: install  ## replay conversations and agents on a real cluster (TRACE= SESSIONS= BLOCK_KIB= ARENA_MIB= KILL=0 REDUNDANCY=single)
 	@$(PYTHON) -m bench.replay $(run_options)
 
 .PHONY: demo

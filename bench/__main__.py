@@ -28,7 +28,7 @@ from bench import (
     tls,
 )
 from bench.bed import MIB
-from bench.eviction import curve_error, hit_rates, usable_hits
+from bench.eviction import curve_error, hit_rate_error, hit_rates, usable_hits
 from bench.figure import Figure
 from bench.pairs import PAIRS
 from bench.report import machine, print_table, write_json
@@ -59,6 +59,7 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "eviction": lambda: hit_rates.measure(plots),
         "prefixes": usable_hits.measure,
         "curve": curve_error.measure,
+        "hit-rate": hit_rate_error.measure,
         "metadata": lambda: metadata.measure(pairs, 2.0),
     }
     if gpu_gather.is_possible():

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from array import array
+from collections.abc import Sequence
 
 import holdfast
-import holdfast_native
 from bench.eviction.hit_rates import BLOCKS, read_requests
 from bench.figure import Bound, Figure
 from bench.replay.contents import keys_of
@@ -13,7 +12,7 @@ from bench.replay.curve import final_report
 from holdfast_proto.cache_pb2 import CacheReport
 
 BOUND = Bound(0.03, 0.01, at_least=False)
-SCALES = (0.25, 0.5, 1, 2, 4)
+SCALES = {"single": (0.25, 0.5, 1, 2, 4), "mirror:2": (0.5, 1, 4), "ec:3+1": (0.5, 1, 4)}
 DATA_NODES = 4
 ARENA_MIB = 64
 BLOCK_BYTES = 16 << 10
@@ -22,44 +21,43 @@ _WAIT_S = 60.0
 
 
 def measure() -> list[Figure]:
-    """Replays the whole trace once at each scale. The curve is that of the replay at scale 1."""
+    """Replays the whole trace for each redundancy and scale. The curve is that of scale 1."""
     requests = [tuple(request) for request in read_requests(BLOCKS)]
-    replays = {scale: replay(requests, int(ARENA_MIB * scale)) for scale in SCALES}
-    points = {it.scale: it for it in replays[1][1].curve if it.scale in SCALES}
-    trace = holdfast_native.Trace(
-        array("Q", (block for request in requests for block in request)),
-        array("Q", map(len, requests)),
-    )
-    errors, of_sampling, beside = [], [], {}
-    for scale, (replayed, _) in replays.items():
-        estimated = points[scale].hit_rate
-        lru = trace.lru_hits(points[scale].size_bytes // BLOCK_BYTES) / trace.references
-        errors.append(abs(estimated - replayed))
-        of_sampling.append(abs(estimated - lru))
-        beside[f"{scale:g}x"] = f"{estimated:.3f} for {replayed:.3f}"
-    beside["against an exact LRU"] = f"{max(of_sampling):.3f}"
+    errors, beside = [], {}
+    for redundancy, scales in SCALES.items():
+        replays = {it: replay(requests, int(ARENA_MIB * it), redundancy) for it in scales}
+        curve = {it.scale: it.hit_rate for it in replays[1][1].curve}
+        for scale, (replayed, _) in replays.items():
+            errors.append(abs(curve[scale] - replayed))
+            beside[f"{redundancy} {scale:g}x"] = f"{curve[scale]:.3f} for {replayed:.3f}"
     return [Figure("hit_curve_error", "", [max(errors)], BOUND, beside)]
 
 
-def replay(requests: list[tuple[int, ...]], arena_mib: int) -> tuple[float, CacheReport]:
+def replay(
+    requests: list[tuple[int, ...]], arena_mib: int, redundancy: str
+) -> tuple[float, CacheReport]:
     """Returns the share of blocks that were read as part of a prefix, and the cluster's report."""
     layout = holdfast.LocalLayout(
         data_nodes=DATA_NODES, arena_mib=arena_mib, down_after_ms=int(_WAIT_S * 1000)
     )
     timeouts = holdfast.Timeouts(get_s=_WAIT_S, put_s=_WAIT_S, metadata_s=_WAIT_S)
     with holdfast.LocalCluster(layout) as local, local.connect(timeouts=timeouts) as cluster:
-        space = cluster.space("trace", block_bytes=BLOCK_BYTES, create=True)
+        space = cluster.space("trace", block_bytes=BLOCK_BYTES, redundancy=redundancy, create=True)
         with space.allocate(max(map(len, requests)) * BLOCK_BYTES) as region:
-            hits = sum(_serve(space, region, request) for request in requests)
+            hits = sum(serve([space], region, request) for request in requests)
         return hits / sum(map(len, requests)), final_report(cluster)
 
 
-def _serve(space: holdfast.Space, region: holdfast.Region, request: tuple[int, ...]) -> int:
-    """Reads the stored prefix and puts the rest, as an engine does. Returns the blocks read."""
+def serve(
+    ranks: Sequence[holdfast.Space], region: holdfast.Region, request: tuple[int, ...]
+) -> int:
+    """Serves a request as an engine does: each rank reads the stored prefix, and the first one puts
+    the rest. Returns the length of the prefix that all of them could read."""
     keys = keys_of(request)
-    if found := space.match(keys, deadline=_WAIT_S):
+    found = ranks[0].match(keys, deadline=_WAIT_S)
+    for space in ranks if found else ():
         read = space.get(keys[:found], region.blocks(indices=range(found)))
         found = found if read.all_hit else int(read.hit_mask.argmin())
     if found < len(keys):
-        space.put(keys[found:], region.blocks(indices=range(len(keys) - found)), found)
+        ranks[0].put(keys[found:], region.blocks(indices=range(len(keys) - found)), found)
     return found

@@ -11,21 +11,25 @@ from rich.console import Console
 
 import holdfast
 from bench.replay.curve import curve_lines, final_report
+from bench.replay.engine import connect_as_engine, engine_space
 from bench.replay.faults import Faults
 from bench.replay.fill_watch import FillWatch
 from bench.replay.ledger import Ledger
-from bench.replay.plan import Plan, PlanError, plan_for
+from bench.replay.plan import Plan, plan_for
 from bench.replay.player import Player
 from bench.replay.progress import Progress
 from bench.replay.report import failure, introduction, summary
-from bench.replay.trace import Trace, TraceError
+from bench.replay.trace import Trace
 from bench.replay.warm_restart import warm_restart
-from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast.engines._core.settings import EngineSettings
+from holdfast_cli.output.cache_curve import hit_rate_value
 from holdfast_proto.cache_pb2 import CacheReport
 
 PIPE_COLUMNS = 88
 """Width of what is not written to a terminal."""
 EXCERPT = Path(__file__).parent.parent / "trace_excerpt.jsonl"
+SESSIONS = 12
+"""The agents' sessions that are replayed together with the conversations of `EXCERPT`."""
 
 
 def main() -> int:
@@ -38,20 +42,23 @@ def main() -> int:
         emoji=False,
         soft_wrap=True,
     )
+    sessions = arguments.sessions
+    if sessions is None:
+        sessions = SESSIONS if arguments.trace == EXCERPT else 0
     try:
-        trace = Trace.load(arguments.trace)
+        trace = Trace.load(arguments.trace).with_agents(sessions)
         plan = plan_for(
             trace,
             block_kib=arguments.block_kib,
             arena_mib=arguments.arena_mib,
             kill=bool(arguments.kill),
-            redundancy=Redundancy.parse(arguments.redundancy),
+            engine=_engine_settings(arguments),
         )
-    except (TraceError, PlanError, holdfast.InvalidArgument, OSError) as error:
+    except (ValueError, holdfast.HoldfastError, OSError) as error:
         console.print(f"cannot replay: {error}")
         return 2
     ledger = Ledger(len(trace.requests), trace.prefix_blocks_possible(), plan.kill)
-    console.print(introduction(trace, plan))
+    console.print(introduction(trace, sessions, plan))
     try:
         report = _run(trace, plan, ledger, console)
         ledger.write(arguments.out)
@@ -71,9 +78,10 @@ def _run(trace: Trace, plan: Plan, ledger: Ledger, console: Console) -> CacheRep
         ledger.finish()
         with local.connect(timeouts=plan.timeouts) as cluster:
             report = final_report(cluster)
+        ledger.shown_hit_rate = hit_rate_value(report.traffic)
         if plan.flash_mib:
             console.print("Restarting the whole cluster ...")
-            ledger.hit_rate_after_restart = warm_restart(local, trace, plan, ledger)
+            ledger.cached_after_restart = warm_restart(local, trace, plan, ledger)
     return report
 
 
@@ -82,12 +90,19 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--trace", type=Path, default=EXCERPT, help="JSON lines with hash_ids")
     parser.add_argument("--block-kib", type=int, help="block size; by default what fits")
     parser.add_argument("--arena-mib", type=int, help="memory of each data node")
-    parser.add_argument(
-        "--redundancy", default="ec:4+2", help='"single", "mirror:2", "ec:4+2": of the space'
-    )
+    parser.add_argument("--sessions", type=int, help="agents' sessions to add to the trace")
+    parser.add_argument("--redundancy", help='instead of the engines\' default, such as "single"')
+    parser.add_argument("--deadline-ms", type=int, help="instead of the engines' deadlines")
     parser.add_argument("--kill", type=int, default=1, choices=(0, 1), help="0: nobody dies")
     parser.add_argument("--out", type=Path, default=Path("build/run.json"))
     return parser.parse_args()
+
+
+def _engine_settings(arguments: argparse.Namespace) -> EngineSettings:
+    """Returns the engines' defaults, except for what the options override."""
+    given = {f"{call}_deadline_ms": arguments.deadline_ms for call in ("lookup", "load", "save")}
+    given["redundancy"] = arguments.redundancy
+    return EngineSettings.of({name: it for name, it in given.items() if it is not None})
 
 
 async def _replay(
@@ -95,13 +110,10 @@ async def _replay(
 ) -> None:
     done = asyncio.Event()
     watch = FillWatch(local)
-    with local.connect(timeouts=plan.timeouts) as cluster:
-        space = cluster.space(
-            "replay",
-            block_bytes=plan.block_bytes,
-            redundancy=str(plan.redundancy),
-            create=True,
-        )
+    with connect_as_engine(local, plan.engine) as cluster:
+        space = engine_space(cluster, plan.engine, "replay", plan.block_bytes)
+        ledger.redundancy = space.redundancy
+        console.print(f"Blocks are stored as {space.redundancy}.")
         player = Player(space, trace, plan, ledger)
         beside = [
             asyncio.create_task(watch.watch_until(done)),

@@ -36,7 +36,9 @@ class Ledger:
     leader_killed: str | None = None
     events: list[str] = field(default_factory=list)
     degraded_reads: int = 0
-    hit_rate_after_restart: float | None = None
+    redundancy: str = ""
+    shown_hit_rate: float | None = None
+    cached_after_restart: float | None = None
     started: float = field(default_factory=time.monotonic)
     finished: float | None = None
 
@@ -90,7 +92,9 @@ class Ledger:
             "requests_failed": self.requests_failed,
             "blocks_matched": self.blocks_matched,
             "hit_rate": round(self.hit_rate, 6),
-            "hit_rate_after_restart": self.hit_rate_after_restart,
+            "shown_hit_rate": self.shown_hit_rate,
+            "cached_after_restart": self.cached_after_restart,
+            "redundancy": self.redundancy,
             "prefix_blocks_possible": self.prefix_blocks_possible,
             "degraded_reads": self.degraded_reads,
             "gb_read": round(self.bytes_read / 1e9, 3),

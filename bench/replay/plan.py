@@ -9,12 +9,15 @@ from dataclasses import dataclass
 
 from bench.replay.trace import Trace
 from holdfast import Timeouts
-from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast.engines._core.settings import EngineSettings
+from holdfast_kvstore.cluster.redundancy import AUTOMATIC, Redundancy
 
 BLOCK_KIB_MAX = 256
 ARENAS_BYTES = 1536 << 20
 """The default memory of all arenas together. With the processes, a replay stays under 3 GB."""
-DATA_NODES_MIN = 4
+DATA_NODES_MIN = 8
+AUTOMATIC_AT_MOST = "ec:4+2"
+"""On that many nodes, the engines' default takes no more room than this."""
 EXTENT_MIB = 16
 FLASH_SPARE_MIB = 256
 
@@ -28,29 +31,27 @@ class Plan:
     """What a replay runs with.
 
     block_bytes: size of one block.
-    redundancy: how many nodes hold something of each block.
+    engine: the settings of the engine that the replay stands for.
     arena_mib: memory of each data node.
     flash_mib: flash of each data node below it, 0 where the disk has no room for it.
     data_nodes, metadata_nodes: processes.
     requests_in_flight: requests served at once.
-    deadline_s: bound of each call.
     kill: whether a data node and the metadata leader are killed on the way.
     """
 
     block_bytes: int
-    redundancy: Redundancy
+    engine: EngineSettings
     arena_mib: int
     flash_mib: int
     data_nodes: int
     metadata_nodes: int
     requests_in_flight: int
-    deadline_s: float
     kill: bool
 
     @property
     def timeouts(self) -> Timeouts:
-        """Long enough that a busy machine is not mistaken for a failed node."""
-        wait_s = self.deadline_s
+        """For the calls around the replay, which a busy machine must not fail."""
+        wait_s = 30.0
         return Timeouts(get_s=wait_s, put_s=wait_s, metadata_s=wait_s, connect_s=wait_s)
 
 
@@ -60,16 +61,17 @@ def plan_for(
     block_kib: int | None,
     arena_mib: int | None,
     kill: bool,
-    redundancy: Redundancy,
+    engine: EngineSettings,
     metadata_nodes: int = 3,
     requests_in_flight: int = 24,
-    deadline_s: float = 30.0,
 ) -> Plan:
     """Returns the plan. By default, blocks are as large as fits in `ARENAS_BYTES`.
 
     Raises:
         PlanError: not even 1 KiB fits, or an override is out of range.
     """
+    is_automatic = engine.redundancy in AUTOMATIC
+    redundancy = Redundancy.parse(AUTOMATIC_AT_MOST if is_automatic else engine.redundancy)
     data_nodes = max(DATA_NODES_MIN, redundancy.owners)
     half = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2
     if block_kib is None:
@@ -94,13 +96,12 @@ def plan_for(
         )
     return Plan(
         block_bytes=block_kib << 10,
-        redundancy=redundancy,
+        engine=engine,
         arena_mib=arena_mib,
         flash_mib=_flash_mib(arena_mib, data_nodes),
         data_nodes=data_nodes,
         metadata_nodes=metadata_nodes,
         requests_in_flight=requests_in_flight,
-        deadline_s=deadline_s,
         kill=kill,
     )
 

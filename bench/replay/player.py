@@ -30,10 +30,6 @@ class Desk:
     scratch: NDArray[np.uint8]
 
 
-class OutOfTimeError(Exception):
-    """The request's deadline was over before all of its calls were made."""
-
-
 class Player:
     """Serves the trace's requests in order of arrival, a bounded number at once.
 
@@ -91,9 +87,9 @@ class Player:
             ledger.in_flight += 1
             start = time.monotonic()
             try:
-                await self._exchange(request, desk, start + self._plan.deadline_s)
+                await self._exchange(request, desk)
                 ledger.requests_done += 1
-            except (holdfast.HoldfastError, OutOfTimeError) as error:
+            except holdfast.HoldfastError as error:
                 ledger.errors[type(error).__name__] += 1
                 ledger.requests_failed += 1
             finally:
@@ -104,29 +100,28 @@ class Player:
                 event.set()
             self._desks.put_nowait(desk)
 
-    async def _exchange(self, request: tuple[int, ...], desk: Desk, end: float) -> None:
+    async def _exchange(self, request: tuple[int, ...], desk: Desk) -> None:
         keys = keys_of(request)
-        matched = await self._space.aio.match(keys, deadline=self._left(end))
+        deadline_s = self._plan.engine.lookup_deadline_ms / 1000
+        matched = await self._space.aio.match(keys, deadline=deadline_s)
         self._ledger.blocks_asked += len(request)
         self._ledger.blocks_matched += matched
         served = 0
         while served < matched:
             upto = min(served + BATCH_BLOCKS, matched)
-            whole = await self._read(request[served:upto], keys[served:upto], desk, end)
+            whole = await self._read(request[served:upto], keys[served:upto], desk)
             served += whole
             if whole < BATCH_BLOCKS:
                 break
         for first in range(served, len(request), BATCH_BLOCKS):
             upto = min(first + BATCH_BLOCKS, len(request))
-            await self._write(request[first:upto], keys[first:upto], first, desk, end)
+            await self._write(request[first:upto], keys[first:upto], first, desk)
 
-    async def _read(
-        self, blocks: tuple[int, ...], keys: NDArray[np.uint8], desk: Desk, end: float
-    ) -> int:
+    async def _read(self, blocks: tuple[int, ...], keys: NDArray[np.uint8], desk: Desk) -> int:
         """Reads and checks blocks; answers how many from the start were there."""
         segments = desk.region.blocks(self._plan.block_bytes, range(len(blocks)))
         start = time.monotonic()
-        result = await self._space.aio.get(keys, segments, deadline=self._left(end))
+        result = await self._space.aio.get(keys, segments)
         self._ledger.get_times_s.append(time.monotonic() - start)
         self._ledger.errors.update(result.reasons)
         hits = result.hit_mask
@@ -145,20 +140,10 @@ class Player:
         keys: NDArray[np.uint8],
         first_position: int,
         desk: Desk,
-        end: float,
     ) -> None:
         for place, block in enumerate(blocks):
             write_contents(block, desk.blocks[place])
         segments = desk.region.blocks(self._plan.block_bytes, range(len(blocks)))
-        result = await self._space.aio.put(
-            keys, segments, first_position=first_position, deadline=self._left(end)
-        )
+        result = await self._space.aio.put(keys, segments, first_position=first_position)
         self._ledger.errors.update(result.reasons)
         self._ledger.bytes_written += result.stored * self._plan.block_bytes
-
-    @staticmethod
-    def _left(end: float) -> float:
-        left = end - time.monotonic()
-        if left <= 0:
-            raise OutOfTimeError
-        return left

@@ -14,6 +14,7 @@ from bench.replay.ledger import Ledger
 
 INTERVAL_S = 0.5
 LINES_EVERY = 6
+NODES_PER_LINE = 4
 
 
 @dataclass(frozen=True)
@@ -60,11 +61,12 @@ class Progress:
         self._say_events()
 
     def say_state(self) -> None:
-        """One line about the requests, one about the nodes."""
+        """Prints one line about the requests, and then the nodes."""
         self._say(self._headline())
         fills = self._fills()
-        nodes = "  ".join(f"{fill.name} {fill.state} {_share(fill)}" for fill in fills)
-        self._say(f"          {nodes}")
+        nodes = [f"{fill.name} {fill.state} {_share(fill)}" for fill in fills]
+        for first in range(0, len(nodes), NODES_PER_LINE):
+            self._say(" " * 10 + "  ".join(nodes[first : first + NODES_PER_LINE]))
         if to_rebuild := sum(fill.to_rebuild for fill in fills):
             self._say(f"          {to_rebuild} chunks to rebuild")
 
@@ -84,7 +86,7 @@ class Progress:
         self._last = (seconds, moved)
         return (
             f"{seconds:6.1f} s  {ledger.requests_done}/{ledger.requests_total}"
-            f"  hit rate {ledger.hit_rate:.3f}  {rate:.2f} GB/s"
+            f"  hit rate {100 * ledger.hit_rate:.1f} %  {rate:.2f} GB/s"
             f"  get p50 {ledger.get_quantile_ms(0.5):.1f} p99 {ledger.get_quantile_ms(0.99):.1f} ms"
         )
 

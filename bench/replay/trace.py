@@ -6,7 +6,11 @@ import json
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.agent_sessions import agent_requests
+
 LINE_BYTES_MAX = 16 << 20
+AGENT_COARSENESS = 8
+"""Makes the blocks of agents as long as those of the conversations: 512 tokens instead of 64."""
 
 
 class TraceError(ValueError):
@@ -42,6 +46,18 @@ class Trace:
                 possible += 1
             seen.update(request)
         return possible
+
+    def with_agents(self, sessions: int) -> Trace:
+        """Returns the trace with the requests of coding agents' sessions spread evenly over it."""
+        if not sessions:
+            return self
+        first = 1 + max(block for request in self.requests for block in (0, *request))
+        agents = agent_requests(sessions=sessions, coarseness=AGENT_COARSENESS)
+        turns = [tuple(first + block for block in it.blocks) for it in agents]
+        timed = [
+            (at / len(it), each) for it in (self.requests, turns) for at, each in enumerate(it)
+        ]
+        return Trace(tuple(request for _, request in sorted(timed, key=lambda it: it[0])))
 
     @staticmethod
     def load(path: Path) -> Trace:

@@ -21,6 +21,7 @@ def replay(folder: Path, trace: Path, *options: str) -> tuple[int, dict[str, Any
     """Exit status, what it wrote, and what it printed."""
     out = folder / "run.json"
     command = [sys.executable, "-m", "bench.replay", "--trace", str(trace), "--out", str(out)]
+    command += ["--deadline-ms", "30000"]
     done = subprocess.run(
         [*command, *options],
         cwd=EXCERPT.parents[1],
@@ -63,12 +64,20 @@ def test_killed_nodes_cost_only_misses_and_by_default_none(
     tmp_path: Path, requests, options
 ) -> None:
     trace = excerpt(tmp_path, requests)
-    status, run, printed = replay(tmp_path, trace, "--block-kib", rounds("4", "64"), *options)
+    sizes = ("--block-kib", rounds("4", "64"), "--sessions", "2")
+    status, run, printed = replay(tmp_path, trace, *sizes, *options)
     assert status == 0, printed
-    assert (run["requests"], run["requests_failed"], run["wrong_blocks"]) == (requests, 0, 0)
+    played = Trace.load(trace).with_agents(2)
+    assert len(played.requests) > requests
+    assert (run["requests"], run["requests_failed"], run["wrong_blocks"]) == (
+        len(played.requests),
+        0,
+        0,
+    )
     assert run["data_node_killed"] and run["leader_killed"]
     assert run["requests_in_flight_at_kill"] >= 16
-    possible = Trace.load(trace).prefix_blocks_possible()
+    assert run["shown_hit_rate"] == pytest.approx(run["hit_rate"], abs=0.01)
+    possible = played.prefix_blocks_possible()
     assert (f"delivered {possible:,} of {possible:,} possible hits" in printed) == (not options)
     assert "today, measured" in printed.partition("How much cache is enough")[2]
 
