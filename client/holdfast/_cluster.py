@@ -57,7 +57,7 @@ _ABANDONED_S = 5.0
 """How long interpreter exit waits for the threads of cluster objects that were never closed."""
 
 
-def _check_space_texts(**arguments: str | None) -> None:
+def _check_texts(**arguments: str | None) -> None:
     for what, text in arguments.items():
         if text is not None:
             check_text(f"{what} of a space", text)
@@ -105,9 +105,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             block_bytes: The size of every block, required with `create`. The limit is 16 MiB; with
                 erasure coding it is 16 MiB for each shard and 256 MiB in total.
             redundancy: "single" (the default for a new space), "mirror:N" for N replicas, or
-                "ec:K+M" for K data and M parity shards. "auto", which the engines use, gives a new
-                cache space a scheme that suits the number of hosts, and accepts any existing one.
-                "mirror:auto" does the same without erasure codes.
+                "ec:K+M" for K data and M parity shards. "auto", which engines use, and
+                "mirror:auto" choose from the number of hosts, and accept any existing space.
             ttl: Seconds after which a stored block expires; 0 means never.
             priority: From 0 to 255. Blocks of higher priority are evicted later.
             fingerprint: What the bytes depend on, such as the model, layout and data type. Without
@@ -134,9 +133,7 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             raise InvalidArgument(f"creating space {name!r} needs block_bytes")
         check_integers(2**32 - 1, block_bytes=block_bytes, ttl=ttl)
         check_integers(255, priority=priority, write_quorum=write_quorum)
-        _check_space_texts(
-            redundancy=redundancy, fingerprint=fingerprint, storage_class=storage_class
-        )
+        _check_texts(redundancy=redundancy, fingerprint=fingerprint, storage_class=storage_class)
         request = pb.OpenSpaceRequest(
             name=name,
             create=create,

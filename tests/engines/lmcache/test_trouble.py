@@ -138,15 +138,18 @@ def test_a_cluster_that_is_away_costs_misses_and_one_warning(
     assert plugin.counters.total("outages") == 1
 
 
-def test_a_dead_node_costs_its_objects_only(model: str) -> None:
+@pytest.mark.parametrize(
+    ("settings", "kept"), [({}, [64]), ({"redundancy": "single"}, range(1, 64))]
+)
+def test_a_dead_node_costs_at_most_its_objects(model: str, settings, kept) -> None:
     with holdfast.local(data_nodes=2, arena_mib=64) as own, starter(own) as start:
         names = keys(model, 64)
-        caller = start()
+        caller = start(**settings)
         stored = save_known(caller, names, 4096)
         own.data_nodes[0].kill()
         place = bytearray(64 * 4096)
         loaded = caller.load(names, slices(place, 64, 4096))
-        assert 0 < sum(loaded) < 64
+        assert sum(loaded) in kept
         for at in np.flatnonzero(loaded):
             assert place[at * 4096 : (at + 1) * 4096] == stored[at * 4096 : (at + 1) * 4096]
         own.data_nodes[0].restart()
