@@ -77,8 +77,14 @@ class Engine:
         }
 
     def reset(self) -> bool:
-        """Empties vLLM's own prefix cache; whether it could."""
-        return bool(self._llm.reset_prefix_cache())
+        """Empties vLLM's own prefix cache; whether it could. The next request has the connector
+        hash the weights, so a short one comes before those that are timed."""
+        from vllm import SamplingParams
+
+        is_empty = bool(self._llm.reset_prefix_cache())
+        settings = SamplingParams(max_tokens=1, detokenize=False)
+        self._llm.generate({"prompt_token_ids": [1]}, settings, use_tqdm=False)
+        return is_empty
 
     def close(self) -> None:
         """Ends the engine."""

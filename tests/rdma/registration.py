@@ -174,7 +174,8 @@ def scenario_rdma_lmcache(cluster: RigCluster) -> None:
     outside = lmcache.slices(bytearray(COUNT * size), COUNT, size)
     with cluster.access.engine_settings() as settings:
         pool = lmcache.pool_of(memory, 0, len(memory))
-        with contextlib.closing(HoldfastPlugin(pool, **settings, kv_dtype="bfloat16")) as plugin:
+        model = {"kv_dtype": "bfloat16", "model_revision": "1", "weights_vary": False}
+        with contextlib.closing(HoldfastPlugin(pool, **settings, **model)) as plugin:
             caller = lmcache.Caller(plugin)
             memory[:] = lmcache.contents(1, len(memory))
             stored = b"".join(views)

@@ -174,6 +174,16 @@ def test_whoever_says_that_bytes_differ_shares_nothing(
     assert differs.load(names, slices(bytearray(2 * SIZE), 2, SIZE)) == [False] * 2
 
 
+def test_only_salted_requests_use_the_cluster_if_weights_vary(start: Start, model: str) -> None:
+    plain, salted = keys(model, 2), keys(model, 1, salt="adapter-a")
+    save_known(start(), plain[:1])
+    server = start(weights_vary=True)
+    save_known(server, salted)
+    assert server.found([plain[0], *salted, *keys(model, 1, salt="b")]) == [False, True, False]
+    assert not server.save(plain[1:], [memoryview(bytearray(SIZE))])[0]
+    assert server.plugin.counters.total("objects_refused/unsalted") == 2
+
+
 def test_nothing_is_stored_or_found_once_the_weights_changed(
     start: Start, model: str, tmp_path: Any
 ) -> None:

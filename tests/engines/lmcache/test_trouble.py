@@ -18,6 +18,7 @@ from holdfast.engines.lmcache import HoldfastPlugin
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.engines.lmcache_caller import (
+    MODEL_SETTINGS,
     SIZE,
     WAIT_S,
     Caller,
@@ -99,6 +100,8 @@ def test_hashes_with_a_random_start_are_refused_with_the_setting(
     ("params", "told"),
     [
         ({"kv_dtype": None}, "kv_dtype"),
+        ({"model_revision": ""}, "set weights to the checkpoint"),
+        ({"weights_vary": None}, "set weights_vary"),
         ({"key": "hf_secret"}, "log their settings"),
         ({"chunk_size": 256}, "chunk_size"),
         ({"bytes_in_flight_max": 0}, "bytes_in_flight_max"),
@@ -121,7 +124,7 @@ def test_a_cluster_that_is_away_costs_misses_and_one_warning(
     monkeypatch.setenv("A_TENANTS_KEY", "k" * 32)
     (port,) = free_ports(1)
     plugin = HoldfastPlugin(
-        address=f"127.0.0.1:{port}", tenant="local", key="env:A_TENANTS_KEY", kv_dtype="bfloat16"
+        address=f"127.0.0.1:{port}", tenant="local", key="env:A_TENANTS_KEY", **MODEL_SETTINGS
     )
     caller = Caller(plugin)
     began = time.monotonic()

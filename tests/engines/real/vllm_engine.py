@@ -100,7 +100,6 @@ def connector(settings: Mapping[str, Any]) -> dict[str, Any]:
         "kv_connector": "HoldfastConnector",
         "kv_connector_module_path": "holdfast.engines.vllm",
         "kv_role": "kv_both",
-        "kv_load_failure_policy": "recompute",
         "kv_connector_extra_config": dict(settings),
     }
 
@@ -184,7 +183,7 @@ class VllmEngine:
         return name
 
     def reset(self, *, connector: bool = False) -> None:
-        """Empties vLLM's own prefix cache. connector: and has the connector leave its blocks."""
+        """Empties vLLM's own prefix cache. connector: and resets the connector."""
         self.driven.say({"do": "reset", "connector": connector})
         if not self._read("reset"):
             raise DriverError("vLLM's prefix cache was not reset: blocks are still in use")
@@ -194,6 +193,11 @@ class VllmEngine:
         self.driven.say({"do": "reload", "path": str(model)})
         if not self._read("reloaded"):
             raise DriverError("vLLM's prefix cache was not reset: blocks are still in use")
+
+    def scale_norms(self, factor: float, *, by: str) -> None:
+        """Multiplies some weights in place, by "apply_model" or by "extension" of the worker."""
+        self.driven.say({"do": "scale", "factor": factor, "by": by})
+        self._read("scaled")
 
     def puts(self) -> list[dict[str, Any]]:
         """Every put of its handles so far: space, keys (hexadecimal), first_position."""

@@ -36,6 +36,25 @@ def test_a_load_that_is_slower_is_held_back_and_counted_and_tried_again() -> Non
     assert counters.total("declined_tokens/slower_than_computing") == 30_000
 
 
+def test_hits_are_loaded_again_within_seconds_of_a_slow_spell() -> None:
+    clock = Clock()
+    cost_model = CostModel(False, Counters(), clock)
+    cost_model.step_begins(1, {"a": 1024})
+    clock.now += 0.5
+    cost_model.step_ended(1)
+    for tokens in (1024, 1024, 4096):
+        cost_model.loaded(tokens, 4.9)
+    assert not cost_model.offers(1024)
+    clock.now += 2
+    assert [cost_model.offers(1024) for _ in range(2)] == [True, False], "one trial"
+    cost_model.loaded(1024, 4.9)
+    assert not cost_model.offers(1024), "the trial was slow too"
+    clock.now += 2
+    assert cost_model.offers(1024)
+    cost_model.loaded(1024, 0.05)
+    assert all(cost_model.offers(tokens) for tokens in (1024, 4096) for _ in range(20))
+
+
 def test_it_can_be_turned_off() -> None:
     cost_model, _ = measured(0.5, 0.1, always=True)
     assert all(cost_model.offers(1024) for _ in range(8))

@@ -55,6 +55,7 @@ def test_everything_is_left_behind_and_stays_for_others(
     with StandInEngine(reach, stored) as engine:
         engine.until_open()
         running = engine.arrive("b", prompt(seed=3))
+        engine.compute(running, HASH_TOKENS - 1)
         change(engine)
         engine.compute(running)
         engine.finish(running)

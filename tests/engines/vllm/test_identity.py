@@ -1,4 +1,4 @@
-"""Blocks are named by the adapters and weights that the workers really have."""
+"""Blocks are named by the adapters that the workers really have."""
 
 from __future__ import annotations
 
@@ -30,12 +30,6 @@ def loads_adapter(engine: StandInEngine, folder: Path) -> dict[str, Any]:
         with worker.side.adapters.loading(str(folder)):
             pass
     return {"lora_request": SimpleNamespace(lora_path=str(folder))}
-
-
-def has_weights(engine: StandInEngine, weights: bytes) -> None:
-    engine.until_open()
-    for worker in engine.workers:
-        worker.side.digest_weights = (weights + bytes([worker.rank])).lower
 
 
 def test_an_adapter_replaced_before_its_first_request_stores_nothing(
@@ -108,56 +102,3 @@ def test_an_adapter_is_pinned_from_a_load_to_the_end_of_its_request(
         assert pins.pinned(lora) == "adapter"
         reader.step({}, ended={"c"})
         assert pins.pinned(lora) is None
-
-
-@pytest.mark.parametrize(
-    ("weights", "settings", "hit"),
-    [(b"new", {}, HIT), (b"other", {}, 0), (b"new", {"share_after_reset": False}, 0)],
-)
-def test_replicas_share_after_a_reset_if_their_weights_are_equal(
-    reach: dict[str, Any], model: str, weights: bytes, settings: dict[str, Any], hit: int
-) -> None:
-    with (
-        StandInEngine(reach, model, workers=2) as one,
-        StandInEngine(reach, model, workers=2, **settings) as two,
-    ):
-        has_weights(one, b"new")
-        has_weights(two, weights)
-        one.run("before", PROMPT)
-        for engine in (one, one, two):
-            engine.scheduler.emptied()
-            engine.scheduler.reset()
-        assert one.run("a", PROMPT) == 0
-        assert two.run("b", PROMPT) == hit
-
-
-def test_new_weights_are_shared_only_once_the_engines_own_cache_was_emptied(
-    reach: dict[str, Any], model: str
-) -> None:
-    with StandInEngine(reach, model) as one, StandInEngine(reach, model) as two:
-        for engine in (one, two):
-            has_weights(engine, b"new")
-            engine.run("before", PROMPT)
-            engine.workers[0].side.weights_changed()
-        two.scheduler.emptied()
-        one.step({})
-        two.step({})
-        one.run("may stand on old blocks", PROMPT)
-        assert two.run("a", PROMPT) == 0
-        one.scheduler.emptied()
-        assert one.run("b", PROMPT) == HIT
-
-
-def test_weights_that_one_worker_cannot_read_are_not_shared(
-    reach: dict[str, Any], model: str
-) -> None:
-    def unreadable() -> bytes:
-        raise RuntimeError("packed")
-
-    for name in "ab":
-        with StandInEngine(reach, model, workers=2) as engine:
-            has_weights(engine, b"new")
-            engine.workers[1].side.digest_weights = unreadable
-            engine.scheduler.reset()
-            assert engine.run(name, PROMPT) == 0
-            assert engine.counters.total("weights_unread") == 1

@@ -59,7 +59,7 @@ def test_only_one_ended_request_waits_beyond_the_bound(reach: dict[str, Any], mo
     [
         (Report(1, poisoned=True), "after_failed_load"),
         (Report(1, saved={0: Saved(1, (3,))}), "behind_hole"),
-        (Report(1, weights=1), "weights_changed"),
+        (Report(1, replaced_after=0), "weights_changed"),
     ],
 )
 def test_waiting_saves_are_dropped_after_trouble(

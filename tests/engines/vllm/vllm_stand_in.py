@@ -192,10 +192,16 @@ class StandInEngine:
         blocks: int = 256,
         replicated: bool = False,
         on_device: bool = False,
+        tensors: str | None = None,
+        config: str = "config",
         **settings: Any,
     ) -> None:
         """weights: names the model; engines share blocks if it is equal. replicated: all workers
-        hold the same, and the first one stores it. on_device: as if KV lay in a GPU's memory."""
+        hold the same, and the first one stores it. on_device: as if KV lay in a GPU's memory.
+        tensors: stands for the weights in memory, None if they cannot be read; a test may change
+        it later. config: stands for the model's configuration."""
+        self.tensors = tensors
+        self.hashings = 0
         self.on_device = on_device
         self.settings = VllmSettings.of({"load_policy": "always", **reach, **settings})
         self.counters = Counters()
@@ -213,6 +219,7 @@ class StandInEngine:
             for number, rank in enumerate(ranks)
         ]
         shards = [shard for worker in self.workers for shard in worker.shards]
+        self.scheduler.weights.launch(self._hash_weights, config)
         self.scheduler.spaces.gather(shards, lambda: {"weights": weights})
         self.received = Received()
         self._arrivals: Counter[str] = Counter()
@@ -353,6 +360,12 @@ class StandInEngine:
             needed = group.first_needed(tokens) if skips else 0
             while len(table) * group.block_tokens < tokens:
                 table.append(0 if len(table) < needed else self.pool.take())
+
+    def _hash_weights(self) -> bytes:
+        self.hashings += 1
+        if self.tensors is None:
+            raise RuntimeError("the weights are packed")
+        return hashlib.sha256(self.tensors.encode()).digest()
 
     def _join(self, received: Received) -> None:
         self._arrivals.update(received.requests)

@@ -7,6 +7,7 @@ import logging
 import mmap
 import time
 from collections.abc import Callable, Iterator
+from hashlib import sha256
 from typing import Any
 
 import numpy as np
@@ -16,7 +17,8 @@ import pytest
 import holdfast
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines._identity.lazy_fields import LazyFields, Opening
+from holdfast.engines._core.space_handle import SpaceHandle
+from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.engines.vllm_tier.lookup_cache import LookupState
 from holdfast.engines.vllm_tier.rows import Rows, RowShape
 from holdfast.engines.vllm_tier.settings import TierSettings
@@ -43,18 +45,26 @@ class Scheduler:
         *,
         rows: int = 32,
         shape: RowShape = SHAPE,
+        tensors: str | None = None,
     ) -> None:
         self.mapped = mmap.mmap(-1, rows * shape.row_bytes)
         self.memory = np.frombuffer(self.mapped, np.uint8).reshape(rows, shape.row_bytes)
         parsed = TierSettings.of({"start_wait_ms": 30_000, **settings})
         self.connection = Connection(parsed, Counters(), LOG)
-        slow = LazyFields(self.connection, lambda: {"weights": model})
-        opening = Opening(self.connection, "tier", {"test": "tier"}, slow, shape.part_bytes)
+        self.handle: SpaceHandle | None = None
+        self.tensors = tensors
         view: Any = self.memory
-        self.tier = Tier(
-            parsed, self.connection, Rows(memoryview(view), shape, 5.0), opening.handle
-        )
-        self.opening = opening
+        rows_of_memory = Rows(memoryview(view), shape, 5.0)
+        self.tier = Tier(parsed, self.connection, rows_of_memory, lambda: self.handle)
+        if tensors is not None:
+            self.tier.weights.launch(
+                lambda: sha256(f"{model} {self.tensors}".encode()).digest(), ""
+            )
+
+        def opened(fields: Any) -> None:
+            self.handle = self.connection.open("tier", Fingerprint(fields), shape.part_bytes)
+
+        self.tier.weights.open(lambda: {"test": "tier", "weights": model}, opened)
         self._jobs = itertools.count()
 
     def look(self, names: list[bytes], request: str = "request") -> list[LookupState]:
@@ -105,7 +115,7 @@ class Scheduler:
 
     def wait_until_open(self) -> None:
         def is_open() -> bool:
-            handle = self.opening.handle()
+            handle = self.handle
             return handle is not None and handle.ready
 
         wait_for("opening of the space", is_open, WAIT_S)
@@ -263,7 +273,7 @@ def test_a_block_that_was_lost_is_a_miss_and_not_offered_again(start: Start) -> 
     scheduler.save(keys(3), [0, 1, 2])
     scheduler.tier.request_began("a")
     assert scheduler.look(keys(3), "b") == [LookupState.HIT] * 3
-    handle = scheduler.opening.handle()
+    handle = scheduler.handle
     assert handle is not None
     handle.delete([keys(3)[1]]).outcome()
     end = scheduler.load(keys(3), [3, 4, 5])
@@ -360,33 +370,42 @@ def test_blocks_outlive_a_reset_where_that_is_set_but_no_change_of_weights(start
 @pytest.mark.parametrize(
     ("events", "weights", "settings", "answer"),
     [
-        ("reset", b"new", {}, LookupState.HIT),
-        ("use update reset", b"new", {}, LookupState.HIT),
-        ("use reset update", b"new", {}, LookupState.HIT),
-        ("reset use update", b"new", {}, LookupState.MISS),
-        ("use update failed_reset", b"new", {}, LookupState.MISS),
-        ("reset", b"other", {}, LookupState.MISS),
-        ("reset", b"new", {"share_after_reset": False}, LookupState.MISS),
+        ("update reset", "new", {}, LookupState.HIT),
+        ("use update reset", "new", {}, LookupState.HIT),
+        ("use reset update", "new", {}, LookupState.HIT),
+        ("reset use update", "new", {}, LookupState.MISS),
+        ("use update failed_reset", "new", {}, LookupState.MISS),
+        ("update reset", "other", {}, LookupState.MISS),
+        ("update reset", "new", {"share_after_reset": False}, LookupState.MISS),
     ],
 )
 def test_replicas_share_once_all_their_kv_is_of_equal_weights(
-    start: Start, events: str, weights: bytes, settings: dict[str, Any], answer: LookupState
+    start: Start, events: str, weights: str, settings: dict[str, Any], answer: LookupState
 ) -> None:
-    writer, reader = start(), start(settings)
-    writer.tier.digest_weights, reader.tier.digest_weights = b"new".lower, weights.lower
+    writer, reader = start(tensors="first"), start(settings, tensors="first")
+    writer.tensors = "new"
     writer.tier.drain()
-    writer.tier.emptied()
     writer.save(keys(1), [0])
     for event in events.split():
         if event == "use":
             reader.look(keys(1, first=9))
         elif event == "update":
+            reader.tensors = weights
             reader.tier.weights_changed()
         else:
             reader.tier.drain()
         if event == "reset":
-            reader.tier.emptied()
+            reader.tier.weights.emptied()
     assert reader.look(keys(1)) == [answer]
+
+
+def test_a_reset_keeps_the_blocks_only_of_unchanged_weights(start: Start) -> None:
+    scheduler = start(tensors="first")
+    scheduler.save(keys(2), [0, 1])
+    for tensors, found in (("first", LookupState.HIT), ("new", LookupState.MISS)):
+        scheduler.tensors = tensors
+        scheduler.tier.drain()
+        assert scheduler.look(keys(2)) == [found] * 2
 
 
 def test_a_drain_tells_of_every_job_and_leaves_the_memory_alone(start: Start) -> None:

@@ -20,6 +20,7 @@ from tests.support.engines.settings import settings_for
 
 SIZE = 64 << 10
 WAIT_S = 30.0
+MODEL_SETTINGS = {"kv_dtype": "bfloat16", "model_revision": "1", "weights_vary": False}
 
 
 class Caller:
@@ -83,7 +84,7 @@ def starter(cluster: holdfast.LocalCluster) -> Iterator[Start]:
 
 
 def reach(cluster: holdfast.LocalCluster) -> dict[str, Any]:
-    return {**settings_for(cluster), "kv_dtype": "bfloat16"}
+    return {**settings_for(cluster), **MODEL_SETTINGS}
 
 
 def keys(

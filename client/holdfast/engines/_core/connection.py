@@ -73,6 +73,9 @@ class Connection:
         name = fingerprint.space_name(self.settings.space, label)
         handle = SpaceHandle(name, fingerprint, block_bytes, self, parts)
         with self._lock:
+            for known in self._handles:  # An engine may return to weights that it had before.
+                if (known.name, known.block_bytes, known.parts) == (name, block_bytes, parts):
+                    return known
             self._handles.append(handle)
             if self._thread is None:
                 self._thread = Thread(

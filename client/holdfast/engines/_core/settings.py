@@ -123,9 +123,11 @@ class CheckpointSettings(EngineSettings):
     that equal ids mean equal weights. Use it for checkpoints that are not in a folder.
     """
     share_after_reset: bool = True
-    """Whether workers hash the weights in memory after a reset or a weight update, so that replicas
-    share blocks again. If False, the engine shares nothing from then until it restarts.
+    """Whether workers hash the weights in their memory, to find out whether a reset or a call has
+    changed them. If False, the engine shares nothing from such an event until it restarts.
     """
+    harmless_calls: tuple[str, ...] = ()
+    """Methods of a vLLM worker extension that the operator guarantees never to change weights."""
     harmless_settings: tuple[str, ...] = ()
     """Engine settings that are unknown to Holdfast, but that the operator guarantees have no effect
     on the KV cache. Use the names that the warning at start-up shows."""

@@ -3,17 +3,14 @@
     lmcache server --l2-adapter '{"type": "plugin", "module_path": "holdfast.engines.lmcache",
       "class_name": "HoldfastAdapter", "adapter_params": {
         "address": "10.0.0.1:7300", "tenant": "team-a", "key": "file:/etc/holdfast/team-a.key",
-        "kv_dtype": "bfloat16", "model_revision": "2026-01"}}'
+        "kv_dtype": "bfloat16", "model_revision": "2026-01", "weights_vary": false}}'
 
-`adapter_params` has the fields of `LmcacheSettings`. `kv_dtype` is required, because a plugin sees
-only names and bytes. Models with the same name and different weights need `weights` or
-`model_revision`; otherwise they would share their KV cache.
+`adapter_params` has the fields of `LmcacheSettings`. A plugin sees only names and bytes, so it
+requires `kv_dtype`, `weights_vary`, and `weights` or `model_revision`.
 
 LMCache's default `--hash-algorithm blake3` is stable between processes. `builtin` is unstable and
 can collide, so it is refused. So are the other algorithms if vLLM cannot be imported, because
 LMCache then falls back to `builtin`. With an older vLLM, the server needs PYTHONHASHSEED=0.
-
-LMCache's names do not identify LoRA adapters: give each its own model name or cache salt.
 
 `HoldfastPlugin` also works as a `native_plugin`, but without RDMA, because LMCache does not pass
 the address of its memory pool to those.

@@ -32,6 +32,7 @@ class ObjectName:
     """The prefix `model@rank@group`. All objects of one family have the same size."""
     rank: int
     """LMCache's `kv_rank`, which packs the KV shard's number and the number of KV shards."""
+    is_salted: bool = False
 
     @classmethod
     def parse(cls, text: str) -> ObjectName:
@@ -44,7 +45,7 @@ class ObjectName:
         if len(digest) < HASH_CHARACTERS_MIN:
             raise UnfitNameError("unstable_hash")
         try:
-            return cls(key, model, f"{model}@{rank}@{group}", int(rank, 16))
+            return cls(key, model, f"{model}@{rank}@{group}", int(rank, 16), any(fields[4:]))
         except ValueError:
             raise UnfitNameError("unknown_form") from None
 

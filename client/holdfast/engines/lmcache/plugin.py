@@ -18,6 +18,7 @@ from holdfast.engines._identity.fingerprint import FieldValue
 from holdfast.engines.lmcache.batch import Batch, Completion, CompletionQueue, Kind
 from holdfast.engines.lmcache.dispatcher import Dispatcher
 from holdfast.engines.lmcache.object_name import ObjectName, UnfitNameError
+from holdfast.engines.lmcache.patches import calling_serde
 from holdfast.engines.lmcache.settings import LmcacheSettings
 from holdfast.engines.lmcache.shard_shapes import ShardShapes, starts_at_random
 from holdfast.engines.lmcache.span import Pool
@@ -39,6 +40,10 @@ _UNFIT_MESSAGES = {
     "unknown_shapes": (
         "an engine divides its KV among several workers, and the names do not say whether by heads "
         'or by layers: use "type": "plugin" with "class_name": "HoldfastAdapter"'
+    ),
+    "unsalted": (
+        "weights_vary is set, so a request needs a cache_salt that identifies its adapter and "
+        "the version of the weights"
     ),
     "unknown_form": "LMCache's object names have an unsupported format",
 }
@@ -216,7 +221,10 @@ class HoldfastPlugin:
 
     def _name(self, key: str) -> ObjectName | None:
         try:
-            return self.shapes.tagged(ObjectName.parse(key))
+            name = ObjectName.parse(key)
+            if self._settings.weights_vary and not name.is_salted:
+                raise UnfitNameError("unsalted")
+            return self.shapes.tagged(name)
         except UnfitNameError as unfit:
             self._log_unfit(unfit.reason, 1)
             return None
@@ -225,7 +233,7 @@ class HoldfastPlugin:
         self.counters.add(f"objects_refused/{reason}", objects)
         if reason not in self._logged:
             self._logged.add(reason)
-            _LOG.error("loading and saving are disabled: %s", _UNFIT_MESSAGES[reason])
+            _LOG.error("objects are not loaded or saved: %s", _UNFIT_MESSAGES[reason])
 
 
 def _memory(views: Sequence[memoryview]) -> Sequence[memoryview]:
@@ -240,7 +248,9 @@ def _fields(settings: LmcacheSettings) -> dict[str, FieldValue]:
     digest = None
     if settings.weights is not None:
         digest = checkpoint_digest(settings.weights)
+    serde = calling_serde()
     return {
+        **({"serde": serde} if serde else {}),
         "engine": "lmcache",
         "object_format": settings.object_format or _lmcache_version(),
         "kv_dtype": settings.kv_dtype,

@@ -7,6 +7,7 @@ one of them is missing, nothing is wrapped and the backend refuses to start.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import logging
 import sys
@@ -48,6 +49,8 @@ class _Observer:
         self.tracker = WeightTracker(weights_in_use())
         self.shares = False
         self._forwards_at_flush = 0
+        self._at_launch: dict[Any, str | None] = {}
+        """The digest of each model that was written to, from before the first write."""
         patches: list[tuple[type, str, Callable[..., Any]]] = [
             *((WeightUpdater, name, self._write) for name in _WRITING),
             *((SchedulerWeightUpdaterManager, name, self._complete) for name in _COMPLETING),
@@ -63,8 +66,12 @@ class _Observer:
         for patch in patches:
             _wrap(*patch)
 
-    def _write(self, _: Any, write: Callable[[], Any]) -> Any:
+    def _write(self, updater: Any, write: Callable[[], Any]) -> Any:
         self.tracker.changing()
+        if (model := updater.get_model()) not in self._at_launch:
+            self._at_launch[model] = None
+            with contextlib.suppress(Exception):  # `_digest` reports weights that cannot be read.
+                self._at_launch[model] = model_digest(model) if self.shares else None
         return write()
 
     def _flush(self, scheduler: Any, flush: Callable[[], Any]) -> Any:
@@ -82,7 +89,8 @@ class _Observer:
             if manager.scheduler.forward_ct == self._forwards_at_flush:
                 manager.flush_cache(empty_cache=False)
             if self.shares:
-                self.tracker.updated(_digest(manager, response.success), weights_in_use())
+                digest = _digest(manager, response.success, self._at_launch)
+                self.tracker.updated(digest, weights_in_use())
         return response
 
 
@@ -118,17 +126,23 @@ def _wrap(owner: type, name: str, around: Callable[[Any, Callable[[], Any]], Any
     setattr(owner, name, wrapped)
 
 
-def _digest(manager: Any, succeeded: bool) -> str | None:
-    """Returns a digest of all ranks' weights, because each rank's pages depend on all of them."""
+def _digest(manager: Any, succeeded: bool, at_launch: dict[Any, str | None]) -> str | None:
+    """Returns a digest of all ranks' weights, because each rank's pages depend on all of them. It
+    is empty if they are those of the launch again."""
     if get_parallel().pp_size > 1 or is_dp_attention_enabled():
         return None  # These ranks handle an update separately, so they cannot gather digests.
     own = None
     try:
         if not succeeded or "weights" in manager.offload_tags:
             raise Unsupported("the update failed, or the weights are offloaded")
-        own = model_digest(manager.tp_worker.model_runner.model)
+        target = manager.tp_worker.model_runner.model
+        now = {model: model_digest(model) for model in {target, *at_launch}}
+        own = now[target], now == at_launch
     except Exception as error:  # Even after an error from torch, this rank must join the gather.
         _LOG.warning("failed to hash the updated weights, so no pages are shared: %s", error)
-    digests = [own] * torch.distributed.get_world_size(manager.tp_cpu_group)
-    torch.distributed.all_gather_object(digests, own, group=manager.tp_cpu_group)
-    return None if None in digests else hashlib.sha256(repr(digests).encode()).hexdigest()
+    ranks = [own] * torch.distributed.get_world_size(manager.tp_cpu_group)
+    torch.distributed.all_gather_object(ranks, own, group=manager.tp_cpu_group)
+    if None in ranks:
+        return None
+    digests, are_unchanged = zip(*filter(None, ranks), strict=True)
+    return "" if all(are_unchanged) else hashlib.sha256(repr(list(digests)).encode()).hexdigest()

@@ -2,7 +2,7 @@
 
     vllm serve MODEL --kv-transfer-config '{"kv_connector": "HoldfastConnector",
       "kv_connector_module_path": "holdfast.engines.vllm", "kv_role": "kv_both",
-      "kv_load_failure_policy": "recompute", "kv_connector_extra_config": {
+      "kv_connector_extra_config": {
         "address": "10.0.0.1:7300", "tenant": "team-a", "key": "file:/etc/holdfast/key"}}'
 
 `kv_connector_extra_config` has the fields of `VllmSettings`; see docs/reference/engines.md.

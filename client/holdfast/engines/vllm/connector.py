@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
+import weakref
 from collections.abc import Callable, Iterable
 from functools import partial, wraps
 from typing import Any, TypeVar, cast
@@ -24,15 +25,16 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm import patches
 from holdfast.engines.vllm.messages import HoldfastMetadata, HoldfastShards, HoldfastWorkerMetadata
-from holdfast.engines.vllm.model.engine_settings import names_media_by_counter
+from holdfast.engines.vllm.model.engine_settings import misnames_media, takes_media
 from holdfast.engines.vllm.model.fingerprint_fields import engine_fields
 from holdfast.engines.vllm.model.layout import (
     Layout,
     check_engine,
     layout_of,
+    recompute_failed_loads,
     recovers_from_sync_loads,
 )
-from holdfast.engines.vllm.model.model_info import started_ns
+from holdfast.engines.vllm.model.model_info import loaded_config, started_ns
 from holdfast.engines.vllm.scheduler.events import Events
 from holdfast.engines.vllm.scheduler.groups import is_plain
 from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing
@@ -80,16 +82,7 @@ def _ask_workers() -> list[HoldfastShards]:
                 (), "this version of vLLM builds its MultiConnector in an unsupported way"
             )
         ]
-    return list(engine.collective_rpc(_shards_of_worker))
-
-
-def _check_failure_policy(transfer_config: Any) -> None:
-    if transfer_config.kv_load_failure_policy != "recompute":
-        _LOG.warning(
-            'kv_load_failure_policy is "%s": a request fails if Holdfast loses one of its blocks '
-            'during the load; set "kv_load_failure_policy": "recompute" in --kv-transfer-config',
-            transfer_config.kv_load_failure_policy,
-        )
+    return list(engine.model_executor.collective_rpc(_shards_of_worker))
 
 
 def _settings_of(vllm_config: Any, transfer_config: Any) -> VllmSettings:
@@ -118,7 +111,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         outer = patches.calling_multi_connector()
         self._nested = outer is not None
         if role == KVConnectorRole.SCHEDULER:
-            _check_failure_policy((outer or self)._kv_transfer_config)
+            recompute_failed_loads(vllm_config, (outer or self)._kv_transfer_config)
         self._started_ns = started_ns(vllm_config)
         self._counters = Counters()
         self._scheduler: SchedulerSide | None = None
@@ -147,9 +140,9 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             connection,
             layout.groups,
             layout.align,
-            Hashing(layout.hash_tokens, layout.lookahead_tokens, names_media_by_counter(config)),
+            Hashing(layout.hash_tokens, layout.lookahead_tokens, misnames_media(config)),
             config.parallel_config.world_size,
-            prefix_caching=config.cache_config.enable_prefix_caching,
+            reuses_blocks=config.cache_config.enable_prefix_caching or takes_media(config),
             speculates=config.speculative_config is not None,
         )
         if getattr(config.kv_events_config, "enable_kv_cache_events", False):
@@ -232,17 +225,32 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._refuse(str(error))
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata: Any) -> None:
-        if self._scheduler is None or self._layout is None:
+        if self._scheduler is None or self._layout is None or self._scheduler.spaces.is_gathered:
             return
         workers = _ask_workers() if self._nested else list(metadata.values())
         if reason := next((each.reason for each in workers if each.reason), None):
             self._refuse(reason)
+            return
+        try:
+            self._follow_weights(self._scheduler)
+        except Unsupported as error:
+            self._refuse(str(error))
             return
         shards = [shard for reported in workers for shard in reported.shards]
         fields = partial(
             engine_fields, self._vllm_config, self._layout, self._settings, self._started_ns
         )
         self._scheduler.spaces.gather(shards, fields)
+
+    def _follow_weights(self, scheduler: SchedulerSide) -> None:
+        from holdfast.engines.vllm.model.worker_models import engine_digest
+
+        if (engine := patches.calling_engine()) is not None:
+            patches.watch_engine(
+                engine, self._settings.harmless_calls, scheduler.doubt, scheduler.doubt
+            )
+            digest = partial(engine_digest, weakref.proxy(engine))
+            scheduler.weights.launch(digest, loaded_config(self._vllm_config))
 
     @_timed
     def on_new_request(self, request: Any) -> None:
@@ -313,7 +321,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return self._scheduler is not None and self._scheduler.frees_blocks_soon()
 
     def reset_cache(self) -> bool | None:
-        """Stops using the current keys, because a reset may follow an update of the weights."""
+        """Has the weights checked, because a reset may follow an update of them."""
         if self._scheduler is not None:
             self._scheduler.reset()
         return True
@@ -330,7 +338,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         """Registers the engine's KV memory, and probes its byte layout."""
         if self._layout is None or self._connection is None:
             return
-        from holdfast.engines.vllm.model.worker_models import models_digest
         from holdfast.engines.vllm.worker.worker_setup import caches_of
 
         engine_worker = patches.calling_worker()
@@ -350,7 +357,6 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             patches.watch_weights(self._worker.weights_changed)
             if loras is not None:
                 self._worker.pins = patches.watch_adapters(loras, self._worker.adapters)
-            self._worker.digest_weights = partial(models_digest, engine_worker)
         except Unsupported as error:
             self._shards = HoldfastShards((), str(error))
 
@@ -430,6 +436,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return metadata.step if isinstance(metadata, HoldfastMetadata) else None
 
 
+# A front end imports this module to read its configuration, even if it loads no plugins.
+patches.name_media_by_contents()
 # A MultiConnector finds the class of each connector's statistics by its name alone.
 with contextlib.suppress(ValueError):  # The connector is already registered.
     KVConnectorFactory.register_connector("HoldfastConnector", __name__, "HoldfastConnector")

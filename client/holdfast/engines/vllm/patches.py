@@ -7,18 +7,29 @@ and logs why. vLLM's modules are imported late, because each process needs only 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from copy import deepcopy
-from functools import wraps
+from collections.abc import Callable, Collection
+from copy import copy, deepcopy
+from functools import cache, wraps
+from importlib.util import find_spec
 from typing import Any
-from weakref import WeakMethod, WeakSet
+from weakref import WeakKeyDictionary, WeakMethod, WeakSet
 
 from holdfast.engines._core.callers import caller_of, local_of_caller
+from holdfast.engines.vllm.media import MediaNames
+from holdfast.engines.vllm.model.engine_settings import misnames_media, takes_media
 from holdfast.engines.vllm.model.loaded_adapters import AdapterPins, LoadedAdapters
 from holdfast.errors import ConfigInvalid, Unsupported
 
-WEIGHT_CHANGES = ("reload_weights", "update_weights", "finish_weight_update", "reset_weights")
-"""The methods of vLLM's worker that replace weights, on every platform."""
+WEIGHT_CHANGES = (
+    "apply_model", "reload_weights", "update_weights", "finish_weight_update", "reset_weights"
+)  # fmt: skip
+"""The methods of vLLM's worker that may replace weights, on every platform."""
+_HARMLESS_CALLS = (
+    "compute_weight_checksums", "flush_aux_output", "get_model_inspection",
+    "has_incomplete_weight_update", "init_weight_transfer_engine",
+    "release_late_interaction_query_cache", "shutdown_weight_transfer_engine", "synchronize_device",
+)  # fmt: skip
+"""The methods that vLLM calls on its workers while it serves, and that never change weights."""
 
 
 def _require(owner: Any, *names: str) -> None:
@@ -36,7 +47,16 @@ class _Listeners(list[WeakMethod[Callable[[], None]]]):
                 method()
 
 
-_worker_changes, _engine_changes, _engine_resets = _Listeners(), _Listeners(), _Listeners()
+class _EngineWatch:
+    """What to tell whom about one EngineCore."""
+
+    def __init__(self) -> None:
+        self.harmless = set(_HARMLESS_CALLS)
+        self.called, self.reset, self.emptied = _Listeners(), _Listeners(), _Listeners()
+
+
+_worker_changes = _Listeners()
+_engines: WeakKeyDictionary[Any, _EngineWatch] = WeakKeyDictionary()
 
 
 # ---------------------------------------------------------------- objects that vLLM does not pass
@@ -117,40 +137,67 @@ def watch_weights(changed: Callable[[], None]) -> None:
     _worker_changes.append(WeakMethod(changed))
 
 
-def watch_engine(changed: Callable[[], None], emptied: Callable[[], None]) -> None:
-    """Calls two bound methods on the scheduler's thread, where a tier cannot see the workers.
+def watch_engine(
+    engine: Any,
+    harmless_calls: Collection[str],
+    called: Callable[[], None],
+    reset: Callable[[], None],
+    emptied: Callable[[], None] | None = None,
+) -> None:
+    """Calls bound methods on the scheduler's thread, where vLLM has no hooks.
 
     Args:
-        changed: Called when the engine's workers have replaced their weights.
+        engine: The EngineCore, or None for a scheduler that runs without one.
+        harmless_calls: Further methods of the workers that never change weights.
+        called: Called after any other call of the workers.
+        reset: Called after each attempt to reset the prefix cache.
         emptied: Called when the engine has emptied its prefix cache and its copies in host memory.
     """
+    if engine is None:
+        return
+    _wrap_engine_core()
+    watch = _engines.setdefault(engine, _EngineWatch())
+    watch.harmless.update(harmless_calls)
+    watch.called.append(WeakMethod(called))
+    watch.reset.append(WeakMethod(reset))
+    if emptied is not None:
+        watch.emptied.append(WeakMethod(emptied))
+
+
+@cache
+def _wrap_engine_core() -> None:
     from vllm.v1.engine.core import EngineCore
 
-    if not _engine_changes:
-        _require(EngineCore, "collective_rpc", "reset_prefix_cache")
-        call_workers, reset = EngineCore.collective_rpc, EngineCore.reset_prefix_cache
+    _require(EngineCore, "collective_rpc", "reset_prefix_cache", "reset_encoder_cache")
+    call_workers, reset = EngineCore.collective_rpc, EngineCore.reset_prefix_cache
 
-        @wraps(call_workers)
-        def collective_rpc(engine: Any, method: Any, *arguments: Any, **named: Any) -> Any:
-            try:
-                return call_workers(engine, method, *arguments, **named)
-            finally:  # A change that failed may have succeeded in some workers.
-                if getattr(method, "__name__", method) in WEIGHT_CHANGES:
-                    _engine_changes.notify()
+    @wraps(call_workers)
+    def collective_rpc(engine: Any, method: Any, *arguments: Any, **named: Any) -> Any:
+        try:
+            return call_workers(engine, method, *arguments, **named)
+        finally:  # A change that failed may have succeeded in some workers.
+            watch = _engines.get(engine)
+            if watch is not None and not (isinstance(method, str) and method in watch.harmless):
+                watch.called.notify()
 
-        @wraps(reset)
-        def reset_prefix_cache(
-            engine: Any, reset_running_requests: bool = False, reset_connector: bool = False
-        ) -> Any:
+    @wraps(reset)
+    def reset_prefix_cache(
+        engine: Any, reset_running_requests: bool = False, reset_connector: bool = False
+    ) -> Any:
+        if (watch := _engines.get(engine)) is None:
+            return reset(engine, reset_running_requests, reset_connector)
+        try:
             done = reset(engine, reset_running_requests, reset_connector)
-            if done and reset_connector:
-                _engine_resets.notify()
-            return done
+        finally:  # The weights may have changed even if requests keep the reset from succeeding.
+            watch.reset.notify()
+        if done and takes_media(engine.vllm_config):
+            engine.reset_encoder_cache()  # KV would otherwise be computed from old embeddings.
+        if done and reset_connector:
+            watch.emptied.notify()
+        return done
 
-        EngineCore.collective_rpc = collective_rpc
-        EngineCore.reset_prefix_cache = reset_prefix_cache
-    _engine_changes.append(WeakMethod(changed))
-    _engine_resets.append(WeakMethod(emptied))
+    EngineCore.collective_rpc = collective_rpc
+    EngineCore.reset_prefix_cache = reset_prefix_cache
 
 
 def watch_resets(pool: Any, before: Callable[[], None] | None, after: Callable[[], None]) -> None:
@@ -212,7 +259,63 @@ def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:
     return pins
 
 
+# ---------------------------------------------------------------- the names of media
+
+
+@cache
+def name_media_by_contents() -> None:
+    """Makes the front end of an engine that uses Holdfast name its media with `MediaNames`."""
+    from vllm.multimodal.hasher import MultiModalHasher
+    from vllm.renderers.base import BaseRenderer
+
+    _require(BaseRenderer, "_process_mm_uuids")
+    process = BaseRenderer._process_mm_uuids
+    names = MediaNames(lambda kind, data: MultiModalHasher.hash_kwargs("sha256", **{kind: data}))
+
+    @wraps(process)
+    def process_uuids(renderer: Any, data: Any, items: Any, uuids: Any, *rest: Any) -> Any:
+        processed = process(renderer, data, items, uuids, *rest)
+        config = renderer.config
+        uses_holdfast = bool(uuids) and "Holdfast" in repr(config.kv_transfer_config)
+        if not uses_holdfast or misnames_media(config):
+            return processed
+        return {
+            kind: [
+                names.name(kind, uuid, items[kind].get_item_for_hash(at) if kind in items else None)
+                for at, uuid in enumerate(given)
+            ]
+            for kind, given in processed.items()
+        }
+
+    BaseRenderer._process_mm_uuids = process_uuids
+
+
 # ---------------------------------------------------------------- models named by a URL
+
+
+def accept_format_for_sparse_disk(load_format: str) -> None:
+    """Lets the weight transfer `sparse_disk` (vLLM 0.35 and later) use a subclass of the default
+    loader. It demands that very class when it starts, and then calls only `get_all_weights`."""
+    if find_spec("vllm.distributed.weight_transfer.sparse_disk_engine") is None:
+        return
+    from vllm.distributed.weight_transfer.sparse_disk_engine import SparseDiskWeightTransferEngine
+
+    _require(SparseDiskWeightTransferEngine, "init_transfer_engine")
+    start = SparseDiskWeightTransferEngine.init_transfer_engine
+
+    @wraps(start)
+    def init_transfer_engine(engine: Any, init_info: Any) -> Any:
+        config = engine.vllm_config
+        if config.load_config.load_format == load_format:
+            engine.vllm_config = copy(config)
+            engine.vllm_config.load_config = default = copy(config.load_config)
+            default.load_format, default.model_loader_extra_config = "auto", {}
+        try:
+            return start(engine, init_info)
+        finally:
+            engine.vllm_config = config
+
+    SparseDiskWeightTransferEngine.init_transfer_engine = init_transfer_engine
 
 
 def accept_model_urls(

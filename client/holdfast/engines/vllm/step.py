@@ -67,9 +67,9 @@ class Step:
     epoch: int
     """Increases after a forward pass ran on a failed load. Workers must not store blocks from steps
     of an earlier epoch."""
-    weights: int = 0
-    """The number of weight changes that the scheduler side knows of. A worker that has seen more
-    refuses this step's loads and saves."""
+    checks: int = 0
+    """How often the scheduler side has checked the weights. A worker whose weights were replaced
+    since the last check refuses this step's loads and saves."""
     generation: int = 0
     """Increases with each reset. Workers then fail their loads in flight, whose blocks come from
     the earlier weights."""
@@ -82,8 +82,6 @@ class Step:
     cancelled: tuple[int, ...] = ()
     """The numbers of earlier saves that workers must cancel before this step touches any block,
     because their blocks may no longer be held."""
-    digest_weights: bool = False
-    """Whether each worker is to report a digest of the weights in its memory."""
 
 
 @dataclass(slots=True)
@@ -117,11 +115,8 @@ class Report:
     """The group and key of each block that failed to load, by request id."""
     poisoned: bool = False
     """Whether a forward pass ran on blocks that failed to load."""
-    weights: int = 0
-    """How often the weights were replaced so far."""
-    digests: tuple[tuple[int, bytes | None], ...] = ()
-    """For each worker that was asked, the step that asked and the digest of its weights (None if
-    they could not be read)."""
+    replaced_after: int = -1
+    """If the weights were replaced, the last `Step.checks` before that."""
     changed_adapters: set[str] = field(default_factory=set)
     """The paths of adapters whose files differ from what a worker has loaded."""
 
@@ -137,6 +132,5 @@ class Report:
         for request, keys in other.failed.items():
             self.failed[request] = self.failed.get(request, ()) + keys
         self.poisoned = self.poisoned or other.poisoned
-        self.weights = max(self.weights, other.weights)
-        self.digests += other.digests
+        self.replaced_after = max(self.replaced_after, other.replaced_after)
         self.changed_adapters |= other.changed_adapters

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 import vllm
+from vllm import envs
 from vllm.distributed.kv_transfer.kv_connector.v1.offloading.canonical_mapping import (
     canonical_format_id,
 )
@@ -25,17 +26,17 @@ from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager, Tra
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines._core.space_handle import CLOSE_S
+from holdfast.engines._core.space_handle import CLOSE_S, SpaceHandle
 from holdfast.engines._core.versions import release_of
 from holdfast.engines._identity.checkpoint import settings_digest
-from holdfast.engines._identity.fingerprint import Fields, FieldValue
-from holdfast.engines._identity.lazy_fields import LazyFields, Opening
+from holdfast.engines._identity.fingerprint import Fields, FieldValue, Fingerprint
 from holdfast.engines.vllm import patches
 from holdfast.engines.vllm.model.cache_groups import check_group, layer_specs, read_group
 from holdfast.engines.vllm.model.engine_settings import (
     check_settings,
-    names_media_by_counter,
+    misnames_media,
     settings_fields,
+    takes_media,
 )
 from holdfast.engines.vllm.model.fingerprint_fields import states_digest
 from holdfast.engines.vllm.model.layout import check_drafter
@@ -43,6 +44,7 @@ from holdfast.engines.vllm.model.model_info import (
     check_scales,
     hash_fields,
     label_of,
+    loaded_config,
     model_fields,
     name_of_weights,
 )
@@ -101,13 +103,23 @@ class HoldfastTier(SecondaryTierManager):
         connection.will_use([rows.region])
         self._counters = connection.counters
         self._used_bytes = shape.used_bytes
-        cache = patches.calling_cache_config()
-        slow = LazyFields(connection, partial(_slow_fields, engine, cache, settings, weights))
-        label = f"{label_of(engine)}.tier"
-        opening = Opening(connection, label, fields, slow, shape.part_bytes)
-        self.tier = Tier(settings, connection, rows, opening.handle)
-        self.tier.digest_weights = partial(engine_digest, patches.calling_engine())
-        patches.watch_engine(self.tier.weights_changed, self.tier.emptied)
+        self._handle: SpaceHandle | None = None
+        self.tier = Tier(settings, connection, rows, lambda: self._handle)
+        core, cache = patches.calling_engine(), patches.calling_cache_config()
+        listeners = self.tier.weights_changed, self.tier.drain, self.tier.weights.emptied
+        patches.watch_engine(core, settings.harmless_calls, *listeners)
+        self.tier.weights.launch(partial(engine_digest, core), loaded_config(engine))
+
+        def find() -> Fields:
+            _check_plugin(engine)
+            return {**fields, **_slow_fields(engine, cache, settings, weights)}
+
+        def opened(found: Fields | None) -> None:
+            if found is not None:
+                label = f"{label_of(engine)}.tier"
+                self._handle = connection.open(label, Fingerprint(found), shape.part_bytes)
+
+        self.tier.weights.open(find, opened)
 
     # ------------------------------------------------------------------------ requests
 
@@ -243,12 +255,20 @@ def _slow_fields(
         raise Unsupported("this version of vLLM creates its tiers in an unsupported way")
     for number in cache.prefix_cacheable_group_ids:
         check_group(number, cache.kv_cache_groups[number])
-    if names_media_by_counter(engine):
+    if misnames_media(engine):
         raise Unsupported(
-            "vLLM names media by a counter, so requests would get the KV of other images: set "
-            "--enable-prefix-caching, or --mm-processor-cache-gb above 0"
+            "vLLM does not name media by their contents, so requests could get the KV of other "
+            "images: leave out --ec-transfer-config, and set --enable-prefix-caching or "
+            "--mm-processor-cache-gb above 0"
         )
     return {**_page_fields(engine, cache), **settings_fields(engine), "weights": weights()}
+
+
+def _check_plugin(engine: Any) -> None:
+    """Raises Unsupported if the front end takes callers' `uuid`s as the names of media."""
+    plugins = envs.VLLM_PLUGINS
+    if takes_media(engine) and plugins is not None and "holdfast" not in plugins:
+        raise Unsupported("this model takes media, so VLLM_PLUGINS must include holdfast")
 
 
 def _page_fields(engine: Any, cache: Any) -> Fields:

@@ -23,8 +23,8 @@ class TierSettings(HostCacheSettings):
     load_bytes_max: Bytes = 1 << 30
     """The most bytes being loaded at a time. Further loads wait."""
     keep_on_reset: bool = False
-    """Whether blocks stay valid after a reset of the engine's caches, which follows sleep and
-    weight updates. Set it only if the weights never change in place.
+    """Whether a reset of the engine's caches skips the check of the weights. Set it only if they
+    never change in place.
     """
     locality: Literal["LOCAL", "REMOTE"] = "REMOTE"
     """The locality that is reported to the engine, for requests that select tiers."""

@@ -1,12 +1,11 @@
 """The logic of the secondary tier, which does not import vLLM.
 
-Only the scheduler's thread uses it. Only `drain`, `weights_changed`, `close` and the first lookup
-or save after a reset block. Only `close` raises; other failures become misses or failed jobs.
+Only the scheduler's thread uses it. Only `drain`, `weights_changed`, `close` and the first use of
+the weights after those block. Only `close` raises; other failures become misses or failed jobs.
 """
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -20,13 +19,13 @@ from holdfast import PackedKeys, Segments
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.pending_call import Outcome, PartCalls, PendingCall
 from holdfast.engines._core.space_handle import SpaceHandle
+from holdfast.engines.vllm.scheduler.generation import Generation
 from holdfast.engines.vllm_tier.lookup_cache import LookupCache, LookupState
 from holdfast.engines.vllm_tier.rows import Rows
 from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.engines.vllm_tier.transfers import NO_HOLE, JobEnd, Piece, Transfers
 from holdfast_kvstore.policies import LIMITS
 
-GENERATION_BYTES = 16
 _GROUP_BYTES = 4
 """The size of the KV group number at the end of each of the engine's keys."""
 _LOOKED_UP = frozenset({"absent"})
@@ -55,8 +54,7 @@ class Tier:
         handle: Callable[[], SpaceHandle | None],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self.digest_weights: Callable[[], bytes] | None = None
-        """Returns a digest of the weights in all workers' memory. It is slow, and may raise."""
+        self.weights = Generation(connection, hashes=settings.share_after_reset, reuses_blocks=True)
         self._settings = settings
         self._connection = connection
         self._rows = rows
@@ -67,13 +65,6 @@ class Tier:
         self._counted: set[str] = set()
         """The running requests that have been counted in the cluster's hit rate."""
         self._waits_until: float | None = None
-        self._generation = b""
-        self._empty = True
-        """Whether the engine has computed nothing since all of its caches were empty."""
-        self._wants_digest = False
-        """Whether no KV of earlier weights is left, so the weights' digest can replace the random
-        key salt. The next request computes the digest, because until then the engine may be
-        asleep."""
         self._lookup_cache = self._empty_lookup_cache()
         self._asked: list[tuple[list[bytes], PartCalls]] = []
         self._awaited: dict[str, list[bytes]] = {}
@@ -132,7 +123,10 @@ class Tier:
 
     def end_step(self) -> None:
         """Collects the finished lookups, and sends those that this step has queued."""
-        self._empty = self._empty and not self._since
+        if self._since and self.weights.is_empty:
+            self.weights.used()  # The requests may only be queued in an engine that is asleep.
+        elif self._since:
+            self._use()
         self._collect_lookups()
         self._prefetch_hits()
         unasked = self._lookup_cache.take_unasked()
@@ -142,7 +136,7 @@ class Tier:
             if handle is None:  # The space was lost after `lookup` queued the keys.
                 self._lookup_cache.settle(keys, [False] * len(keys), firm=False)
                 continue
-            names = self._rows.names(keys, self._generation)
+            names = self._rows.names(keys, self.weights.salt)
             self._asked.append((keys, PartCalls([handle.exists(part) for part in names])))
 
     def _count_prompt(self, keys: Sequence[bytes]) -> None:
@@ -180,7 +174,7 @@ class Tier:
         self, call: Callable[[SpaceHandle, PackedKeys], object], keys: Sequence[bytes]
     ) -> None:
         if keys and (handle := self._open_handle()) is not None:
-            for part in self._rows.names(keys[: self._keys_per_call], self._generation):
+            for part in self._rows.names(keys[: self._keys_per_call], self.weights.salt):
                 call(handle, part)
 
     def _open_handle(self) -> SpaceHandle | None:
@@ -248,28 +242,17 @@ class Tier:
         return drained + self._noted(self._saves.poll(), self._loads.poll())
 
     def drain(self) -> None:
-        """Waits until no call uses the rows; `finished` then returns every job. It also switches to
-        new keys, unless `keep_on_reset` is set and the weights have never changed."""
-        self._drained += self._noted(self._saves.drain(), self._loads.drain())
-        self._asked.clear()
-        self._lookup_cache = self._empty_lookup_cache()
-        self._prefixes.clear()  # Later saves start again from the head of a prefix.
-        # Once the weights have changed, the current keys may name blocks of the old weights.
-        if self._generation or not self._settings.keep_on_reset:
-            self._renew()
+        """Handles a reset. It waits until no call uses the rows, and `finished` then returns every
+        job. The weights are checked, unless `keep_on_reset` is set and they have never changed."""
+        self._end_transfers()
+        if self.weights.salt or not self._settings.keep_on_reset:
+            self.weights.doubt()
 
     def weights_changed(self) -> None:
-        """Drains the tier and switches to private keys, after a change of weights. Other engines
-        can share its blocks again once this one has no KV of the old weights left."""
-        before = self._generation
-        self.drain()
-        if self._generation == before:
-            self._renew()
-        self._wants_digest = self._empty
-
-    def emptied(self) -> None:
-        self._empty = True
-        self._wants_digest = bool(self._generation)
+        """Has the weights checked before their next use. Queued transfers end first, because they
+        would start under whatever keys that check chooses."""
+        self._end_transfers()
+        self.weights.doubt()
 
     def close(self) -> None:
         """Cancels all calls and unregisters the rows. Raises DeadlineExceeded if a call still uses
@@ -277,27 +260,16 @@ class Tier:
         self._connection.close()
         self._rows.close()
 
-    def _renew(self) -> None:
-        self._generation = os.urandom(GENERATION_BYTES)
-        self._wants_digest = False
-        self._counters.add("generations")
+    def _end_transfers(self) -> None:
+        self._drained += self._noted(self._saves.drain(), self._loads.drain())
+        self._asked.clear()
+        self._lookup_cache = self._empty_lookup_cache()
+        self._prefixes.clear()  # Later saves start again from the head of a prefix.
 
     def _use(self) -> None:
-        """Before keys are used, replaces a random salt with the weights' digest if that is due."""
-        wanted, self._wants_digest, self._empty = self._wants_digest, False, False
-        if not wanted or not self._settings.share_after_reset or self.digest_weights is None:
-            return
-        try:
-            self._generation = self.digest_weights()[:GENERATION_BYTES]
-        except Exception as error:  # Serving must continue after any error, even vLLM's.
-            self._counters.add("weights_unread")
-            self._connection.log.warning(
-                "this engine shares no blocks with others, because the weights in its memory "
-                "could not be hashed: %s",
-                error,
-            )
-        else:
-            self._counters.add("generations_shared")
+        if self.weights.check():
+            self._waits_until = self._clock() + self._settings.start_wait_ms / 1000
+        self.weights.used()
 
     def _empty_lookup_cache(self) -> LookupCache:
         life_s = self._settings.lookup_life_ms / 1000
@@ -331,7 +303,7 @@ class Tier:
         return [handle.get(*part) for part in self._parts(piece)]
 
     def _parts(self, piece: Piece) -> Iterator[tuple[PackedKeys, Segments]]:
-        names = self._rows.names(piece.keys, self._generation)
+        names = self._rows.names(piece.keys, self.weights.salt)
         return zip(names, self._rows.segments(piece.rows), strict=True)
 
     def _nowhere(self, what: str, piece: Piece) -> PendingCall:

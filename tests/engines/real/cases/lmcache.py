@@ -39,12 +39,14 @@ def run(bed: Bed) -> Iterator[Row]:
         yield _a_node_is_killed(bed, driven)
         yield _benchmark(bed, driven)
         yield _shards_of_one_size(bed, driven)
+        yield _encodings_of_one_size(bed, driven)
     finally:
         driven.close()
 
 
 def _params(bed: Bed) -> dict[str, Any]:
-    return {**bed.reach, "space": "lmcache", "kv_dtype": "float16", "model_revision": "seeded"}
+    model = {"kv_dtype": "float16", "model_revision": "seeded", "weights_vary": False}
+    return {**bed.reach, "space": "lmcache", **model}
 
 
 def _ask(driven: Driven, do: str, **more: Any) -> Any:
@@ -95,6 +97,21 @@ def _shards_of_one_size(bed: Bed, driven: Driven) -> Row:
     loaded = _ask(driven, "load", prompts=[5], seed=8)
     verdict.hits(CHUNK_TOKENS * loaded["chunks"]["5"], CHUNK_TOKENS * CHUNKS)
     verdict.holds("every byte is the stored one", _same(stored, loaded, [5]))
+    return verdict.row()
+
+
+def _encodings_of_one_size(bed: Bed, driven: Driven) -> Row:
+    """Two kinds of FP8, of which the adapter's settings say nothing."""
+    verdict = Verdict("lmcache_encodings_stay_apart")
+
+    def serve(kind: str) -> None:
+        _ask(driven, "server", params=_params(bed), serde={"type": "fp8", "fp8_dtype": kind})
+
+    serve("float8_e5m2")
+    _ask(driven, "store", prompts=[6], seed=9)
+    for kind, chunks in (("float8_e4m3fn", 0), ("float8_e5m2", CHUNKS)):
+        serve(kind)
+        verdict.equal(kind, _ask(driven, "load", prompts=[6], seed=10)["chunks"]["6"], chunks)
     return verdict.row()
 
 
@@ -174,6 +191,7 @@ def run_with_vllm(bed: Bed) -> Iterator[Row]:
     verdict = Verdict("lmcache_vllm_fresh_load")
     model = bed.fleet.full
     params = {**bed.reach, "space": "lmcache", "kv_dtype": "float32", "weights": str(model)}
+    params["weights_vary"] = False
     servers = bed.start(ENGINE, DRIVER, {"do": "server", "params": params})
     engine = None
     try:

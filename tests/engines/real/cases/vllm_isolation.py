@@ -10,7 +10,7 @@ from tests.engines.real.fleet import ENVIRONMENT
 from tests.engines.real.row import Case, Row
 from tests.engines.real.tiny_model import make_model, prompt
 from tests.engines.real.verdict import Verdict
-from tests.engines.real.vllm_engine import Counted, EngineSpec, Prompt
+from tests.engines.real.vllm_engine import Counted, EngineSpec, Output, Prompt, VllmEngine
 
 
 def two_salts(bed: Bed) -> Iterator[Row]:
@@ -96,7 +96,6 @@ def weights_in_place(bed: Bed) -> Iterator[Row]:
     engine.reload(second)
     counted = Counted(engine)
     replaced.outputs(engine.generate([asked]), references)
-    # vLLM counts what was offered before the worker could say so in its next step.
     replaced.equal("blocks loaded", counted.grown().get("load_blocks_good", 0.0), 0.0)
     yield replaced.row()
     kept = Verdict("vllm: what is stored after that is hit, and by nobody else")
@@ -110,6 +109,68 @@ def weights_in_place(bed: Bed) -> Iterator[Row]:
     kept.outputs(engine.generate([asked]), references)
     kept.hits_of(counted, asked.hit_tokens)
     yield kept.row()
+
+
+def own_code_writes(bed: Bed) -> Iterator[Row]:
+    """A trainer writes weights by calls of its own, and resets only vLLM's cache, or nothing."""
+    fleet = bed.fleet
+    before, *after = (Prompt(prompt(seed, 300)) for seed in (340, 341, 342))
+    references = fleet.references([before, *after])
+    trainer = fleet.store
+    fleet.stored(trainer, [before])
+    verdict = Verdict("vllm: weights that a trainer wrote reach no other engine")
+    try:
+        trainer.scale_norms(0.5, by="apply_model")
+        trainer.reset()
+        fleet.stored(trainer, after[:1])
+        trainer.scale_norms(2.0, by="apply_model")
+        trainer.reset()
+        trainer.generate([Prompt([5, 6, 7])])
+        trainer.scale_norms(0.5, by="extension")
+        fleet.stored(trainer, after[1:])
+    finally:
+        trainer.scale_norms(2.0, by="extension")
+        trainer.reset(connector=True)
+    counted = Counted(fleet.load)
+    verdict.outputs(fleet.load.generate([before, *after]), references)
+    verdict.hits_of(counted, before.hit_tokens)
+    yield verdict.row()
+    back = Verdict("vllm: the first weights find their blocks again")
+    counted = Counted(trainer)
+    back.outputs(trainer.generate([before]), references[:1])
+    back.hits_of(counted, before.hit_tokens)
+    yield back.row()
+
+
+def new_replica(bed: Bed) -> Iterator[Row]:
+    """An engine that starts from a checkpoint, and one that was updated to it, in either order."""
+    fleet = bed.fleet
+    first, second, third = (make_model(bed.directory / f"v{it}", seed=it) for it in (71, 72, 73))
+    one, two, three = (Prompt(prompt(seed, 300)) for seed in (350, 351, 352))
+    references = [
+        fleet.references([asked], model=model)
+        for asked, model in ((one, first), (two, second), (three, third))
+    ]
+    updated = fleet.start("updated", EngineSpec(first, fleet.kv()))
+
+    def loads(name: str, engine: VllmEngine, asked: Prompt, wanted: Sequence[Output]) -> Row:
+        verdict, counted = Verdict(f"vllm: {name}"), Counted(engine)
+        verdict.outputs(engine.generate([asked]), wanted)
+        verdict.hits_of(counted, asked.hit_tokens)
+        return verdict.row()
+
+    fleet.stored(updated, [one])
+    updated.reload(second)
+    fleet.stored(updated, [two])
+    replica = fleet.changing(EngineSpec(second, fleet.kv()))
+    fleet.stored(replica, [Prompt(prompt(353, 100))])  # Its spaces are open now.
+    yield loads("a new replica shares with an updated engine", replica, two, references[1])
+    fleet.stored(fleet.changing(EngineSpec(third, fleet.kv())), [three])
+    updated.reload(third)
+    yield loads("an updated engine shares with an earlier replica", updated, three, references[2])
+    updated.reload(first)
+    yield loads("a reload of the first version finds its blocks", updated, one, references[0])
+    updated.close()
 
 
 def adapters(bed: Bed) -> Iterator[Row]:
@@ -129,6 +190,8 @@ CASES = [
     Case("vllm-two-salts", "vllm", two_salts),
     Case("vllm-two-dtypes", "vllm", two_dtypes),
     Case("vllm-weights-in-place", "vllm", weights_in_place),
+    Case("vllm-own-code-writes", "vllm", own_code_writes, core=True),
+    Case("vllm-new-replica", "vllm", new_replica),
     Case("vllm-other-weights", "vllm", other_weights),
     Case("vllm-adapters", "vllm", adapters),
 ]

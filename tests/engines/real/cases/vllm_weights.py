@@ -160,6 +160,31 @@ def loader(bed: Bed) -> Iterator[Row]:
         yield verdict.row()
 
 
+def sparse_updates(bed: Bed) -> Iterator[Row]:
+    """The guide's loop: a model from a snapshot, and patches that pass through a mount."""
+    folder, mount = make_model(bed.directory / "policy", seed=64), bed.directory / "patches"
+    mount.mkdir()
+    newest = max(SOURCES.glob("0.*"))
+    with site(bed) as here:
+        here.run("cp", "-r", folder, "holdfast://models/")
+        here.run("volume", "snapshot", "models", "v0")
+        request = {
+            "arguments": EngineSpec(Path(), length=256, blocks=64).arguments(),
+            "folder": str(folder),
+            "patch_dir": str(mount),
+        }
+        verdict = Verdict(f"three updates by sparse_disk, on the sources of vLLM {newest.name}")
+        here.run("mount", "holdfast://patches", mount, "--create")
+        try:
+            environment = {**here.environment, "PYTHONPATH": str(newest)}
+            verdict.all_equal(
+                bed.drive("vllm", "vllm_sparse_disk", request, timeout_s=COMMAND_S, env=environment)
+            )
+        finally:
+            here.run("unmount", mount)
+        yield verdict.row()
+
+
 def distributed_checkpoint(bed: Bed) -> Iterator[Row]:
     with site(bed) as here:
         request = {"rendezvous": str(bed.directory / "rendezvous")}
@@ -185,5 +210,6 @@ def _sharded(folder: Path) -> Path:
 CASES = [
     Case("vllm-weights-readme", "vllm", readme_example),
     Case("vllm-weights", "vllm", loader),
+    Case("vllm-sparse-disk", "vllm", sparse_updates),
     Case("torch-checkpoint", "vllm", distributed_checkpoint),
 ]

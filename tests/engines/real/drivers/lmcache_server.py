@@ -42,7 +42,7 @@ START_S = 120.0
 SETTLE_S = 30.0
 
 
-def adapter(params: dict[str, Any], kind: str = "plugin") -> str:
+def adapter(params: dict[str, Any], kind: str = "plugin", serde: Any = None) -> str:
     """The flag of `lmcache server` and `lmcache bench l2`."""
     return json.dumps(
         {
@@ -50,6 +50,7 @@ def adapter(params: dict[str, Any], kind: str = "plugin") -> str:
             "module_path": "holdfast.engines.lmcache",
             "class_name": CLASSES[kind],
             "adapter_params": params,
+            **({"serde": serde} if serde else {}),
         }
     )
 
@@ -65,7 +66,7 @@ class Server:
 
     @classmethod
     def start(cls, asked: dict[str, Any], number: int) -> Server:
-        """asked: the adapter's params; optionally the workers, and the heads and layers of each."""
+        """asked: the adapter's params; optionally a serde, workers, their heads and layers."""
         heads, layers = asked.get("heads", HEADS), asked.get("layers", LAYERS)
         rpc, http, prometheus = free_ports(3)
         log = Path(f"lmcache-server-{number}.log").absolute()
@@ -74,7 +75,8 @@ class Server:
             *("--http-host", "127.0.0.1", "--http-port", str(http)),
             *("--prometheus-port", str(prometheus), "--supported-transfer-mode", "auto"),
             *("--chunk-size", str(CHUNK_TOKENS), "--l1-size-gb", "0.25"),
-            *("--eviction-policy", "LRU", "--l2-adapter", adapter(asked["params"])),
+            *("--eviction-policy", "LRU", "--l2-adapter"),
+            adapter(asked["params"], serde=asked.get("serde")),
         ]
         with log.open("wb") as out:
             process = subprocess.Popen(command, stdout=out, stderr=out, env=QUIET)

@@ -27,6 +27,7 @@ from holdfast.engines.sglang.running import running_engine
 from tests.engines.real.drivers.sglang_cache import PAGE, RESULT, fetch, open_cache, store
 
 PAGES = 4
+AT_LAUNCH = 0.5
 
 
 class Model(torch.nn.Linear):
@@ -44,6 +45,7 @@ class Engine(Scheduler):
         self.forward_ct, self.draft_worker, self.uocr_runtime = 0, None, None
         self.metrics_collector = None
         model = Model(4, 4, bias=False)
+        torch.nn.init.constant_(model.weight, AT_LAUNCH)
         needed = dict.fromkeys(
             field.name
             for field in dataclasses.fields(WeightUpdater)
@@ -116,6 +118,9 @@ def updates(asked: dict[str, Any]) -> dict[str, Any]:
     cache.controller.detach_storage_backend()
     cache = engine.attach(asked)
     checks["equal weights share"] = (serve(), (PAGES, PAGES))
+    engine.update(AT_LAUNCH)
+    engine.flush_cache(empty_cache=False)
+    checks["the weights of the launch find its pages"] = (serve(), (PAGES, PAGES))
     cache.controller.detach_storage_backend()
     return checks
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import inspect
 import json
-import logging
 import os
 import sys
 import time
@@ -170,9 +169,8 @@ def scheduling(asked: dict[str, Any]) -> Checks:
     checks["events"] = (len(hashes["STORAGE"] & hashes["GPU"]), PROMPT_TOKENS // BLOCK_TOKENS)
     checks["opt-out"] = (engine.run("b", [5] * 300, holdfast_save=False), (0, 0))
     engine.close()
-    with mock.patch.object(logging.getLogger("vllm.holdfast"), "warning") as warning:
-        engine = Engine(engine_config(asked, kv_role="kv_consumer", kv_load_failure_policy="fail"))
-    checks["policy warning"] = ("kv_load_failure_policy" in str(warning.call_args_list), True)
+    engine = Engine(engine_config(asked, kv_role="kv_consumer", kv_load_failure_policy="fail"))
+    checks["failed loads are recomputed"] = (engine.scheduler.recompute_kv_load_failures, True)
     checks["a consumer loads"] = (engine.run("c", long), (PROMPT_TOKENS, 0))
     checks["a consumer stores nothing"] = (engine.run("d", [6] * 300), (0, 0))
     engine.close()

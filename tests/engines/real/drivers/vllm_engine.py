@@ -2,7 +2,8 @@
 
 Reads a line of JSON at a time and answers each with one; prompts are computed meanwhile. Requests:
 `engine` (another one in the place of the present one), `generate`, `abort`, `counters`, `reset`
-(of vLLM's own prefix cache), `pages`, `puts`, `hold`, `go`, `exit`. The first line is an `engine`.
+(of vLLM's own prefix cache), `reload`, `scale`, `pages`, `puts`, `hold`, `go`, `exit`. The first
+line is an `engine`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import sys
 import threading
 import time
 from dataclasses import dataclass, field
+from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TextIO
 
@@ -186,6 +188,16 @@ class Engine:
                 named = {"weights_path": request["path"]}
                 self._llm.collective_rpc("reload_weights", kwargs=named)
                 self.tell({"reloaded": bool(self._llm.reset_prefix_cache())})
+            case "scale":
+                scale = partial(_scale_norms, request["factor"])
+                if request["by"] == "apply_model":
+                    self._llm.apply_model(scale)
+                else:  # vLLM adds an extension's methods to the worker's class.
+                    core = self._llm.llm_engine.engine_core.engine_core
+                    worker = core.model_executor.driver_worker.worker
+                    worker.train = lambda: scale(worker.get_model())
+                    self._llm.collective_rpc("train")
+                self.tell({"scaled": True})
             case "pages":
                 self.tell({"pages": _pages(self._llm)})
             case "puts":
@@ -193,6 +205,12 @@ class Engine:
             case "hold":
                 self.watch.hold()
                 self.tell({"held": True})
+
+
+def _scale_norms(factor: float, model: Any) -> None:
+    for name, weight in model.named_parameters():
+        if "layernorm" in name:
+            weight.data[::2] *= factor
 
 
 def _vllm_counters() -> dict[str, float]:

@@ -11,15 +11,19 @@ import logging
 
 def register() -> None:
     """Adds the load format `holdfast` to vLLM, and lets a model be named by a `holdfast://` URL.
+    It also has the front end of an engine with the connector or the tier name media by contents.
 
-    Engines that use neither behave as before. A vLLM that lacks an interface which the loader
+    Other engines behave as before. A vLLM that lacks an interface which the loader
     needs starts without the load format, and logs a warning.
     """
     try:
         from holdfast.engines.vllm.loader.plugin import install
+        from holdfast.engines.vllm.patches import name_media_by_contents
 
         install()
+        name_media_by_contents()
     except Exception as error:  # The plugin must not break engines that do not use it.
         logging.getLogger("vllm.holdfast").warning(
-            "the load format holdfast is not available in this version of vLLM: %r", error
+            "the load format holdfast, or the naming of media, fails in this version of vLLM: %r",
+            error,
         )

@@ -9,7 +9,7 @@ from vllm.model_executor.model_loader import register_model_loader
 
 from holdfast.engines.vllm.loader.model_loader import HoldfastModelLoader, fetch, resolve
 from holdfast.engines.vllm.loader.url import LOAD_FORMAT, is_model_url
-from holdfast.engines.vllm.patches import accept_model_urls
+from holdfast.engines.vllm.patches import accept_format_for_sparse_disk, accept_model_urls
 from holdfast.errors import ConfigInvalid
 
 _FORMATS_WITHOUT_FILES = ("dummy", "ipc_cache", "model_share", "modelexpress")
@@ -23,6 +23,7 @@ def install() -> None:
     """Registers the loader, once in a process. Raises Unsupported if vLLM cannot be patched."""
     accept_model_urls(is_model_url, _pull_model, _choose_format)
     register_model_loader(LOAD_FORMAT)(HoldfastModelLoader)
+    accept_format_for_sparse_disk(LOAD_FORMAT)
 
 
 def _pull_model(config: Any, model: str, tokenizer: str) -> None:

@@ -78,11 +78,13 @@ def takes_media(vllm_config: Any) -> bool:
     return media is not None and (media.enable_mm_embeds or not media.language_model_only)
 
 
-def names_media_by_counter(vllm_config: Any) -> bool:
-    """Whether vLLM identifies media by a per-process counter instead of by a hash."""
-    return (
-        takes_media(vllm_config)
-        and vllm_config.model_config.multimodal_config.mm_processor_cache_gb == 0
+def misnames_media(vllm_config: Any) -> bool:
+    """Whether the names of media may not identify their contents. vLLM names them by a counter if
+    it caches nothing, and separate encoders need the `uuid`s that callers give."""
+    if not takes_media(vllm_config):
+        return False
+    return getattr(vllm_config, "ec_transfer_config", None) is not None or (
+        vllm_config.model_config.multimodal_config.mm_processor_cache_gb == 0
         and not vllm_config.cache_config.enable_prefix_caching
     )
 

@@ -20,7 +20,7 @@ from holdfast.engines.vllm.model.engine_settings import (
 )
 from holdfast.engines.vllm.model.model_info import check_scales, hash_fields
 from holdfast.engines.vllm.scheduler.groups import KvGroup, stored_groups
-from holdfast.errors import Unsupported
+from holdfast.errors import ConfigInvalid, Unsupported
 
 _DRAFTS_FROM_TOKENS = (
     "ngram", "ngram_gpu", "suffix", "medusa", "mlp_speculator", "custom_class", "draft_model"
@@ -72,6 +72,22 @@ def recovers_from_sync_loads() -> bool:
     """Whether vLLM discards all that it computed from a failed synchronous load. Before 0.36, it
     leaves the blocks in its prefix cache, and the GPU runner keeps its old token offset."""
     return release_of(vllm.__version__) >= (0, 36)
+
+
+def recompute_failed_loads(vllm_config: Any, transfer_config: Any) -> None:
+    """Makes vLLM compute the blocks that fail to load. By default it fails their request.
+
+    The scheduler reads this policy after it has created its connector. From 0.36 on, workers that
+    take prompts as embeddings have read it before, so this raises ConfigInvalid for them.
+    """
+    if transfer_config.kv_load_failure_policy == "recompute":
+        return
+    if vllm_config.model_config.enable_prompt_embeds and release_of(vllm.__version__) >= (0, 36):
+        raise ConfigInvalid(
+            "with --enable-prompt-embeds, a block that Holdfast loses would fail its request: set "
+            '"kv_load_failure_policy": "recompute" in --kv-transfer-config'
+        )
+    transfer_config.kv_load_failure_policy = "recompute"
 
 
 def check_engine(vllm_config: Any) -> None:

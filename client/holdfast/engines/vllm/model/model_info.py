@@ -81,6 +81,14 @@ def model_fields(vllm_config: Any, settings: CheckpointSettings) -> Fields:
     }
 
 
+def loaded_config(vllm_config: Any) -> str:
+    """Returns a digest of the configuration that the engine has loaded, and of its draft's."""
+    draft = getattr(vllm_config.speculative_config, "draft_model_config", None)
+    models = (vllm_config.model_config, draft)
+    configs = filter(None, (getattr(model, "hf_config", None) for model in models))
+    return settings_digest([config.to_dict() for config in configs])
+
+
 def label_of(vllm_config: Any) -> str:
     """Returns the model's type as the readable part of a space's name. The model's name is not
     used, because engines may share blocks under different names for one model."""

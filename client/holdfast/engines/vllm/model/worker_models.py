@@ -32,7 +32,9 @@ def engine_digest(engine: Any) -> bytes:
     """
     if engine is None or engine.model_executor.is_sleeping:
         raise Unsupported("the engine's workers cannot be called")
-    digests = engine.collective_rpc(_digest_or_reason)
+    digests = engine.model_executor.collective_rpc(_digest_or_reason)
+    if len(digests) != engine.vllm_config.parallel_config.world_size:
+        raise Unsupported("the engine can call only some of its workers")
     for digest in digests:
         if isinstance(digest, str):
             raise Unsupported(digest)

@@ -12,6 +12,8 @@ _PREFILL_TOKENS_MIN = 64
 """Requests that compute fewer tokens in a step are too short to measure the prefill speed."""
 _RESAMPLE_EVERY = 16
 """After this many declined hits in a row, the last is loaded anyway to measure the load speed."""
+_RESAMPLE_S = 2.0
+"""A hit is also loaded anyway if the last slow load or such a trial is this old."""
 _STEPS_MAX = 64
 
 
@@ -47,6 +49,7 @@ class CostModel:
         self._loading = LatencyEstimator()
         self._computing = LatencyEstimator()
         self._declined = 0
+        self._resample_at = 0.0
         self._steps: dict[int, tuple[float, int]] = {}
         self._last_ended = 0
         self._ended_at = 0.0
@@ -63,12 +66,20 @@ class CostModel:
             self._declined = 0
             return True
         self._declined += 1
-        if self._declined % _RESAMPLE_EVERY == 0:
+        if self._declined % _RESAMPLE_EVERY == 0 or self._clock() >= self._resample_at:
+            self._resample_at = self._clock() + _RESAMPLE_S
             return True
         self._counters.add("declined_tokens/slower_than_computing", tokens)
         return False
 
     def loaded(self, tokens: int, seconds: float) -> None:
+        """Records a load. One that was fast against expectation shows that the earlier ones were
+        measured in a slow spell, which an average would take many trials to forget."""
+        compute_s = self._computing.expects(tokens)
+        if compute_s is not None and seconds >= compute_s:
+            self._resample_at = self._clock() + _RESAMPLE_S
+        elif not self.is_faster(tokens):
+            self._loading = LatencyEstimator()
         self._loading.took(tokens, seconds)
 
     def step_begins(self, number: int, scheduled: Mapping[str, int]) -> None:

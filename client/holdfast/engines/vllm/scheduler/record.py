@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections import Counter
 from collections.abc import Sequence
@@ -10,11 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
 from holdfast.engines._core.hints import Hints
+from holdfast.engines.vllm.media import names_contents
 from holdfast.engines.vllm.scheduler.block_lookup import Lookup
 from holdfast.engines.vllm.step import Adapter
-
-_COUNTED_NAME = re.compile(r"renderer\d+-mm-\d+-")
-"""vLLM's name for a media item that it did not hash. A separate front end can send it, too."""
 
 
 class BoundaryState(NamedTuple):
@@ -64,14 +61,14 @@ class Hashing:
     lookahead_tokens: int = 0
     """Tokens after a block that its hash also covers."""
     counts_media: bool = False
-    """Whether media are named by a counter instead of by their contents."""
+    """Whether media are named by a counter or by callers, instead of by their contents."""
 
     def hashes_max(self, request: EngineRequest) -> int:
         """Returns how many of the request's hashes can identify KV outside of this process."""
         if getattr(request, "resumable", False):
             return 0  # vLLM replaces the last tokens of a streaming session, and their hashes.
         for item in getattr(request, "mm_features", None) or ():
-            if self.counts_media or _COUNTED_NAME.search(item.identifier):
+            if self.counts_media or not names_contents(item.identifier):
                 return int(max(0, item.mm_position.offset - self.lookahead_tokens) // self.tokens)
         return sys.maxsize
 

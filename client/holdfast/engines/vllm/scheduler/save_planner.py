@@ -37,27 +37,24 @@ class SavePlanner:
         self._stored = stored
         self._failed = failed
         self._counters = counters
-        self._nonce = b""
 
     def keys(
         self, group: KvGroup, record: Record, first: int = 0, end: int | None = None
     ) -> list[bytes]:
         """Returns the keys of the request's full blocks from `first` to `end` (default: the last).
-        A key is the engine's hash of the block's whole prefix, rehashed with the weights' nonce and
+        A key is the engine's hash of the block's whole prefix, rehashed with the weights' salt and
         the adapter's salt if there are any."""
         ratio = group.block_tokens // self._hash_tokens
         stop = record.hashes if end is None else min(end * ratio, record.hashes)
         hashes = list(record.request.block_hashes[(first + 1) * ratio - 1 : stop : ratio])
-        left_out = self._nonce + (record.salt or b"")
+        left_out = self._spaces.generation.salt + (record.salt or b"")
         if not left_out:
             return hashes
         return [hashlib.sha256(left_out + each).digest() for each in hashes]
 
-    def renew(self, nonce: bytes) -> None:
-        """Salts all later keys with `nonce`, after a change of weights. Planned saves are dropped,
-        because they could store the new weights' bytes under keys that other engines still use for
-        the old weights."""
-        self._nonce = nonce
+    def renew(self) -> None:
+        """Drops the planned saves after a change of weights, because they could store the new
+        weights' bytes under keys that other engines still use for the old weights."""
         self._counters.add("save_blocks_dropped/weights_changed", self._holds.give_up())
 
     def plan(

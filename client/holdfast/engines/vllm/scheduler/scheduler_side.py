@@ -50,7 +50,7 @@ SAVE_PARAMETER = "holdfast_save"
 
 
 class SchedulerSide:
-    """Runs in the engine's scheduler. No method does I/O, and only `may_load` waits."""
+    """Runs in the engine's scheduler. Only `may_load` and a check of the weights wait."""
 
     def __init__(
         self,
@@ -62,13 +62,16 @@ class SchedulerSide:
         workers: int,
         clock: Callable[[], float] = time.monotonic,
         *,
-        prefix_caching: bool = True,
+        reuses_blocks: bool = True,
         speculates: bool = False,
     ) -> None:
         """Hits are multiples of `align` tokens, and all `workers` report on each save.
-        `prefix_caching` and `speculates` say whether the engine uses its prefix cache and
-        speculative decoding."""
-        self.spaces = Spaces(connection)
+        `reuses_blocks` and `speculates` say whether the engine has a cache of prefixes or of media
+        embeddings, and whether it uses speculative decoding."""
+        self.weights = Generation(
+            connection, hashes=settings.share_after_reset, reuses_blocks=reuses_blocks
+        )
+        self.spaces = Spaces(connection, self.weights)
         # Synchronous loads are unsafe with several workers. If one worker's load failed, the others
         # would still store KV that was computed from its bad blocks.
         self._asynchronous = settings.load == "async" or not is_plain(groups) or workers > 1
@@ -111,11 +114,7 @@ class SchedulerSide:
         self._newly_stored: deque[tuple[EngineRequest, Blocks]] = deque(maxlen=_EVENTS_MAX)
         self._step = 0
         self._epoch = 0
-        self._weights = 0
         self._generation = 0
-        self._keys = Generation(
-            workers, clock, shares=settings.share_after_reset, prefix_caching=prefix_caching
-        )
 
     # ------------------------------------------------------------------------ requests
 
@@ -135,10 +134,8 @@ class SchedulerSide:
     def matched(self, request: EngineRequest, computed: int) -> tuple[int | None, bool]:
         """Returns how many tokens can be loaded after the engine's own `computed` ones (None while
         the lookup is pending), and whether the load is asynchronous."""
-        if self._keys.delays(self._step + 1):
-            return None, False
         # Note the use even for a miss, since another connector may fill the request's blocks.
-        self._keys.used(self._step + 1)
+        self._use_weights()
         record = self._records.get(request.request_id)
         if record is None or skips_reading(request):
             return 0, False
@@ -226,6 +223,8 @@ class SchedulerSide:
 
         `states` has each request's recurrent states that are final after this step.
         """
+        if scheduled:
+            self._use_weights()
         for name, tokens in scheduled.items():
             record = self._records.get(name)
             if record is not None:
@@ -240,21 +239,18 @@ class SchedulerSide:
                 self._saves.plan_states(record, self._final(record, offered))
         self._warmer.poll()
         self._step += 1
-        if scheduled:
-            self._keys.used(self._step)
         self._cost_model.step_begins(self._step, scheduled)
         loads, self._loads = tuple(self._loads), []
         return Step(
             number=self._step,
             epoch=self._epoch,
-            weights=self._weights,
+            checks=self.weights.checks,
             generation=self._generation,
             spaces=self.spaces.take_untold(),
             loads=loads,
             wait=bool(loads) and not self._asynchronous,
             saves=self._holds.take_unsent(),
             cancelled=self._holds.take_cancelled(),
-            digest_weights=self._keys.asks_in(self._step),
         )
 
     def heard(self, report: Report | None) -> None:
@@ -268,11 +264,9 @@ class SchedulerSide:
             self._load_failed(name, keys)
         for name, seconds in report.loaded.items():
             self._loaded(name, seconds)
-        if report.weights > self._weights:
-            self._weights = report.weights
-            self._renew(report.step)
-        if self._keys.heard(report):
-            self._share()
+        if report.replaced_after >= self.weights.checks and not self.weights.is_doubted:
+            self.weights.disown()  # Only the workers noticed, so a step may have used any weights.
+            self._renew()
         for path in report.changed_adapters:
             self._adapters.distrust(path)
         for number, saved in report.saved.items():
@@ -289,7 +283,7 @@ class SchedulerSide:
 
     @property
     def generation(self) -> int:
-        """A counter that increases whenever the engine stops using its earlier block keys."""
+        """A counter that increases with each reset of the connector and each change of the keys."""
         return self._generation
 
     @property
@@ -311,27 +305,42 @@ class SchedulerSide:
         self._adapters.close()
         self._sessions.close()
 
+    def doubt(self) -> None:
+        """Has the weights checked before the engine computes again."""
+        if self.weights.doubt():
+            self._renew()
+
     def emptied(self) -> None:
-        self._keys.emptied()
+        """Handles a reset of the engine's prefix cache, which may follow an unseen update."""
+        self.weights.emptied()
+        self.doubt()
 
     def reset(self) -> None:
-        """Stops using the current keys, because the weights may have changed."""
-        self._renew(self._step + 1)
+        """Handles a reset of the connector, which also ends the loads in flight."""
+        self._generation += 1
+        self.doubt()
 
     # ------------------------------------------------------------------------ helpers
 
-    def _renew(self, first_step: int) -> None:
-        self._keys.renew(first_step)
-        self._counters.add("generations")
+    def _use_weights(self) -> None:
+        if self.weights.check():
+            self._renew()
+        self.weights.used()
+
+    def _renew(self) -> None:
+        """Forgets everything that was found or planned under the previous keys."""
         self._generation += 1
         self._loads = [replace(load, outdated=True) for load in self._loads]
-        self._saves.renew(self._keys.nonce)
+        self._saves.renew()
         self._stored.clear()
         self._failed.clear()
         for record in self._records.values():
             # Stop saving a running request, whose new blocks depend on KV from the old weights.
-            record.stopped = True
+            record.stopped = bool(record.request.num_computed_tokens or record.loading)
             record.lookup = record.offered = None
+            record.arrived_at = self._clock()
+            if not record.stopped:
+                record.saved.clear()
 
     def _poisoned(self) -> None:
         """Starts a new `Step.epoch` after a forward pass ran on blocks that failed to load. Unsent
@@ -342,17 +351,6 @@ class SchedulerSide:
             self._counters.add("save_blocks_dropped/after_failed_load", dropped)
             for record in self._records.values():
                 record.saved.clear()
-
-    def _share(self) -> None:
-        """Switches to the keys that replicas share, now that the weights' digest is known."""
-        self._counters.add("generations_shared")
-        self._saves.renew(self._keys.nonce)
-        self._stored.clear()
-        self._failed.clear()
-        for record in self._records.values():
-            record.lookup = record.offered = None
-            record.saved.clear()
-            record.arrived_at = self._clock()
 
     def _ask(self, record: Record) -> None:
         record.asked_again = record.lookup is not None

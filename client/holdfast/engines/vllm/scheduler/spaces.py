@@ -10,18 +10,20 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.parts import part_suffixes
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fields, Fingerprint
-from holdfast.engines._identity.lazy_fields import LazyFields
 from holdfast.engines.vllm.model.heads import KvShard
+from holdfast.engines.vllm.scheduler.generation import Generation
 from holdfast.engines.vllm.step import SpaceNames
 
 _GATHERED_SOON_S = 2.0
-"""Requests wait for the fingerprint only this long after startup, because it can take minutes."""
+"""Requests wait for the fingerprint only this long after startup, because it can take minutes, and
+as long again for the name of the weights."""
 
 
 class Spaces:
     """Opens the spaces of all KV shards once the slow fingerprint fields are computed."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, generation: Generation) -> None:
+        self.generation = generation
         self._connection = connection
         self._lock = Lock()
         self._shards: dict[str, KvShard] = {}
@@ -32,7 +34,7 @@ class Spaces:
 
     def gather(self, shards: Sequence[KvShard], fields: Callable[[], Fields]) -> None:
         """Records all workers' KV shards, and computes `fields` on a background thread."""
-        if self._shards:
+        if self.is_gathered:
             return  # The engine repeats its handshake each time that it wakes.
         self._shards = {shard.identity: shard for shard in shards}
         self._gathered_soon_until = time.monotonic() + _GATHERED_SOON_S
@@ -41,9 +43,14 @@ class Spaces:
             found = fields()
             if any(shard.cut for shard in shards):
                 self._existing = self._connection.existing_spaces()
+            self._gathered_soon_until = time.monotonic() + _GATHERED_SOON_S
             return found
 
-        LazyFields(self._connection, find).when_known(self._known)
+        self.generation.open(find, self._known)
+
+    @property
+    def is_gathered(self) -> bool:
+        return bool(self._shards)
 
     def handles(self) -> dict[int, list[SpaceHandle]]:
         """Returns the handle of each KV shard by group, or {} until the fingerprint is known."""

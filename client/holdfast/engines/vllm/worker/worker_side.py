@@ -70,8 +70,6 @@ class WorkerSide:
         self.adapters = LoadedAdapters()
         self.pins: AdapterPins | None = None
         """Keeps LoRA adapters in memory for loaded requests. None if the engine serves none."""
-        self.digest_weights: Callable[[], bytes] | None = None
-        """Returns a digest of the weights in this worker's memory; may raise."""
         self._connection = connection
         self._memory = memory
         self._is_asleep = False
@@ -87,21 +85,21 @@ class WorkerSide:
         self._received = Received()
         self._report = Report(0)
         self._poisoned = -1
-        self._weights = 0
+        self._checks = 0
+        self._replaced_after = -1
         self._generation = 0
 
     def weights_changed(self) -> None:
         """Fails the loads in flight after the weights were replaced between two steps. Further
-        loads and saves are refused until the scheduler side has switched to new keys."""
-        self._weights += 1
-        self._report.weights = self._weights
+        loads and saves are refused until the scheduler side has checked the weights."""
+        self._report.replaced_after = self._replaced_after = self._checks
         self._fail_loads()
 
     def begin(self, step: Step) -> None:
         """Prepares for a step, before it touches any block. A second call has no effect."""
         if step.number == self._report.step:
             return
-        self._report.step = step.number
+        self._report.step, self._checks = step.number, step.checks
         for saving in self._saving:
             if saving.save.number in step.cancelled:
                 saving.cancel()
@@ -110,14 +108,12 @@ class WorkerSide:
             self._fail_loads()
         if step.spaces is not None:
             self._open(step.spaces)
-        if step.digest_weights:
-            self._report.digests += ((step.number, self._digest()),)
 
     def load(self, step: Step) -> None:
         """Starts the step's loads, and waits for them if its forward pass needs them."""
         for load in step.loads:
             mine = [part for part in load.blocks if part.group in self._shards]
-            outdated = load.outdated or step.weights < self._weights or self._is_asleep
+            outdated = load.outdated or step.checks <= self._replaced_after or self._is_asleep
             outdated = outdated or not self._pin(load) or not self._has(load.adapter)
             moving = [] if outdated else [(part, it) for part in mine for it in self._load(part)]
             self._loading[load.request] = _Loading(load, moving, outdated=outdated)
@@ -128,7 +124,7 @@ class WorkerSide:
     def save(self, step: Step) -> None:
         """Starts the step's saves, after its forward pass."""
         for save in step.saves:
-            if step.weights < self._weights:
+            if step.checks <= self._replaced_after:
                 self._give_up(save, "weights_changed")
             elif self._is_asleep:
                 self._give_up(save, "engine_reset", retry=False)
@@ -160,7 +156,7 @@ class WorkerSide:
             if saving.done():
                 self._saving.remove(saving)
                 self._end_save(saving)
-        report, self._report = self._report, Report(self._report.step, weights=self._weights)
+        report, self._report = self._report, Report(self._report.step)
         return report
 
     def unregister(self) -> None:
@@ -197,18 +193,6 @@ class WorkerSide:
                 for whole in shards
                 for shard in ((whole,) if whole.identity in spaces else whole.cut)
             ]
-
-    def _digest(self) -> bytes | None:
-        try:
-            return None if self.digest_weights is None else self.digest_weights()
-        except Exception as error:  # Serving must continue after any error, even torch's.
-            self._connection.counters.add("weights_unread")
-            self._connection.log.warning(
-                "this engine shares no blocks with others until it restarts, because the weights "
-                "in its memory could not be hashed: %s",
-                error,
-            )
-            return None
 
     def _pin(self, load: Load) -> bool:
         """Pins the load's LoRA adapter, if it has one. Returns False if it cannot be read."""
