@@ -87,6 +87,7 @@ class HoldfastTier(SecondaryTierManager):
         engine = patches.calling_config(offloading.extra_config)
         shape = RowShape(self.block_size_bytes, _used_bytes(offloading_spec))
         check_scales(engine)
+        patches.name_media_by_contents()
         settings.check_adapters(serves_lora=engine.lora_config is not None)
         weights = name_of_weights(engine, settings)
         fields = {

@@ -181,7 +181,7 @@ def sparse_updates(bed: Bed) -> Iterator[Row]:
                 bed.drive("vllm", "vllm_sparse_disk", request, timeout_s=COMMAND_S, env=environment)
             )
         finally:
-            here.run("unmount", mount)
+            here.run("umount", mount)
         yield verdict.row()
 
 

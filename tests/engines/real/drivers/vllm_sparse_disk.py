@@ -90,6 +90,7 @@ def main() -> None:
     os.dup2(2, 1)
     request = json.loads(sys.stdin.readline())
     config = config_of(request["arguments"], "holdfast://models@v0/policy")
+    torch.accelerator.synchronize = lambda *_: None  # PyPI's torch would look for a GPU.
     with tempfile.TemporaryDirectory() as folder, set_current_vllm_config(config):
         init_distributed_environment(1, 0, f"file://{folder}/group", 0, "gloo")
         initialize_model_parallel()

@@ -6,6 +6,7 @@ vLLM calls `register` in each of its processes, through the entry point group
 `vllm.general_plugins`. This module imports nothing of vLLM or PyTorch. See docs/guides/weights.md.
 """
 
+import contextlib
 import logging
 
 
@@ -16,14 +17,15 @@ def register() -> None:
     Other engines behave as before. A vLLM that lacks an interface which the loader
     needs starts without the load format, and logs a warning.
     """
-    try:
-        from holdfast.engines.vllm.loader.plugin import install
+    with contextlib.suppress(Exception):  # The connector and the tier repeat this, and raise.
         from holdfast.engines.vllm.patches import name_media_by_contents
 
-        install()
         name_media_by_contents()
+    try:
+        from holdfast.engines.vllm.loader.plugin import install
+
+        install()
     except Exception as error:  # The plugin must not break engines that do not use it.
         logging.getLogger("vllm.holdfast").warning(
-            "the load format holdfast, or the naming of media, fails in this version of vLLM: %r",
-            error,
+            "the load format holdfast is not available in this version of vLLM: %r", error
         )
