@@ -22,6 +22,8 @@ from holdfast.errors import DeadlineExceeded
 
 _RECORD_BYTES = 4_096
 _OPEN_S = 10.0
+_CALL_S = 2.0
+"""The deadline of one call. After an update, the engine waits for three."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,12 +63,15 @@ class Registry:
         record = bytearray(json.dumps(astuple(name)).encode().ljust(_RECORD_BYTES))
         for key in keys:
             self._transfer("put", key, record)
-        self._handle.attempt(keys, lambda space: space.futures.touch(keys)).outcome()
+        self._handle.attempt(
+            keys, lambda space: space.futures.touch(keys, deadline=_CALL_S)
+        ).outcome()
 
     def _transfer(self, method: str, key: bytes, record: bytearray) -> bool:
         region = Region.transient(record, _RECORD_BYTES, CLOSE_S)
+        blocks = region.blocks(indices=[0])
         call = self._handle.attempt(
-            [key], lambda space: getattr(space.futures, method)([key], region.blocks(indices=[0]))
+            [key], lambda space: getattr(space.futures, method)([key], blocks, deadline=_CALL_S)
         )
         is_good = bool(call.outcome().good.all())
         with contextlib.suppress(DeadlineExceeded):

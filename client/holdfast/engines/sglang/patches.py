@@ -49,6 +49,7 @@ class _Observer:
         self.tracker = WeightTracker(weights_in_use())
         self.shares = False
         self._forwards_at_flush = 0
+        self._knows_launch = False
         self._at_launch: dict[Any, str | None] = {}
         """The digest of each model that was written to, from before the first write."""
         patches: list[tuple[type, str, Callable[..., Any]]] = [
@@ -67,11 +68,13 @@ class _Observer:
             _wrap(*patch)
 
     def _write(self, updater: Any, write: Callable[[], Any]) -> Any:
+        if not self._at_launch:  # Code of the user's may have written the weights already.
+            self._knows_launch = self.shares and self.tracker.generation(weights_in_use()) == ""
         self.tracker.changing()
         if (model := updater.get_model()) not in self._at_launch:
             self._at_launch[model] = None
             with contextlib.suppress(Exception):  # `_digest` reports weights that cannot be read.
-                self._at_launch[model] = model_digest(model) if self.shares else None
+                self._at_launch[model] = model_digest(model) if self._knows_launch else None
         return write()
 
     def _flush(self, scheduler: Any, flush: Callable[[], Any]) -> Any:

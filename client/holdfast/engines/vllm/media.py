@@ -33,12 +33,12 @@ class MediaNames:
 
     def name(self, modality: str, uuid: str | None, data: object | None) -> str | None:
         """Returns what vLLM is to take for the item's `uuid`. An item without data is the one that
-        last came with its `uuid`; if there is none, vLLM will not find it in its cache."""
+        came with its `uuid` before. If none or several did, vLLM will not find it in its cache."""
         if uuid is None:
             return None
         key = hashlib.sha256(repr((modality, uuid)).encode()).digest()  # A uuid may be long.
         if data is None:
             return self._names.get(key) or f"unknown-{uuid}"
         name = f"content-{self._digest(modality, data)}"
-        self._names.put(key, name)
+        self._names.put(key, name if self._names.get(key) in (None, name) else "")
         return name

@@ -282,7 +282,7 @@ def name_media_by_contents() -> None:
         return {
             kind: [
                 names.name(kind, uuid, items[kind].get_item_for_hash(at) if kind in items else None)
-                for at, uuid in enumerate(given)
+                for at, uuid in enumerate(given or ())
             ]
             for kind, given in processed.items()
         }

@@ -320,11 +320,39 @@ def tier(asked: dict[str, Any]) -> Checks:
 
     return {
         "a text model's fingerprint is as released": (fields(), ["weights"]),
-        "counted media": (fields(mm_processor_cache_gb=0), "vLLM names media by a counter"),
+        "counted media": (
+            fields(mm_processor_cache_gb=0),
+            "vLLM does not name media by their contents",
+        ),
         "processor options": (
             fields(mm_processor_kwargs={"max_pixels": 100}),
             ["media_processor", "multimodal_config.mm_processor_kwargs", "weights"],
         ),
+    }
+
+
+def media(asked: dict[str, Any]) -> Checks:
+    """The names that vLLM's own parser, renderer and hashing give to images with a `uuid`."""
+    from PIL import Image
+    from vllm.multimodal.parse import MultiModalDataParser
+    from vllm.multimodal.processing.inputs import ProcessorInputs
+    from vllm.renderers.base import BaseRenderer
+
+    from holdfast.engines.vllm.media import names_contents
+
+    config = engine_config(asked)
+    renderer = mock.Mock(config=config, model_config=config.model_config)
+
+    def name(uuid: str | None, color: str | None) -> str:
+        data = {"image": [color and Image.new("RGB", (8, 8), color)]}
+        items = MultiModalDataParser().parse_mm_data(data)
+        uuids = BaseRenderer._process_mm_uuids(renderer, data, items, {"image": [uuid]}, "")
+        return ProcessorInputs([], items, uuids).get_mm_hashes("model", "blake3")["image"][0]
+
+    red, cached, blue = name("a", "red"), name("a", None), name("a", "blue")
+    return {
+        "a reused uuid": ((red == cached, red == blue), (True, False)),
+        "names of contents": (list(map(names_contents, (red, name(None, "red")))), [True, True]),
     }
 
 
@@ -340,7 +368,7 @@ def main() -> None:
     # The platform's check demands CPU kernels that newer sources lack, and no kernel runs here.
     with mock.patch.object(type(current_platform), "check_and_update_config"):
         checks = {**scheduling(asked), **interfaces(asked), **tensors(), **indexer(asked)}
-        checks |= tier(asked)
+        checks |= tier(asked) | media(asked)
     sys.stdout.write(RESULT + json.dumps({"version": vllm.__version__, "checks": checks}) + "\n")
 
 

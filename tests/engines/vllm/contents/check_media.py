@@ -31,7 +31,8 @@ def test_a_reused_uuid_names_each_image_by_its_contents(config):
     cat, dog = name_of(config, "photo", b"cat"), name_of(config, "photo", b"dog")
     assert cat != dog and names_contents(cat) and names_contents(f"uuid:{dog}")
     assert name_of(config, "another", b"cat") == cat
-    assert name_of(config, "photo", None) == dog, "a request may leave out what it sent before"
+    assert name_of(config, "another", None) == cat, "a request may leave out what it sent before"
+    assert not names_contents(name_of(config, "photo", None)), "it could mean either"
     assert not names_contents(name_of(config, cat, None))
     assert name_of(config, None, b"cat") is None
 
