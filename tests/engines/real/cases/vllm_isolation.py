@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from holdfast.local_cluster.waiting import wait_for
 from tests.engines.real.bed import Bed
 from tests.engines.real.fleet import ENVIRONMENT
 from tests.engines.real.row import Case, Row
@@ -93,15 +94,14 @@ def weights_in_place(bed: Bed) -> Iterator[Row]:
     engine = fleet.changing(EngineSpec(first, fleet.kv()))
     fleet.stored(engine, [asked])
     replaced = Verdict("vllm: weights replaced in place share no block with the old ones")
+    puts = len(engine.puts())
     engine.reload(second)
     counted = Counted(engine)
     replaced.outputs(engine.generate([asked]), references)
     replaced.equal("blocks loaded", counted.grown().get("load_blocks_good", 0.0), 0.0)
     yield replaced.row()
     kept = Verdict("vllm: what is stored after that is hit, and by nobody else")
-    puts = len(engine.puts())
-    engine.reset()
-    fleet.stored(engine, [asked])
+    wait_for("the store", lambda: counted.grown().get("save_blocks_good", 0) >= asked.blocks, 60)
     made = engine.puts()
     kept.equal("old keys written", _keys(made[puts:]) & _keys(made[:puts]), set())
     engine.reset()

@@ -174,17 +174,18 @@ class Generation:
             name, keys = launch, [self._key(None), self._key(digest)]
         else:
             name, keys = replace(launch, salt=digest[:SALT_BYTES].hex()), [self._key(digest)]
-        self._records = None
-        if self._registry and keys:
-            self._registry.write(keys, name)
-            if name != launch:
-                name = self._registry.read(keys[0]) or name  # The first engine to write has won.
-            self._records = keys, name
+        registry = self._registry if keys else None
+        if registry and name.salt:
+            registry.write(keys, name)
+            name = registry.read(keys[0]) or name  # The first engine to write has won.
+        self._records = (keys, name) if keys else None
         before, self._name = self._name, name
         self.salt = bytes.fromhex(name.salt)
         if before is None or replace(before, salt=name.salt) != name:
             config = {"config": name.config} if "config" in self._fields else {}
             self._open({**self._fields, "weights": name.weights, **config})
+        if registry and not name.salt:
+            registry.write(keys, name)  # The first requests need not wait for this.
 
     def _key(self, digest: bytes | None) -> bytes:
         """Returns the key of the record for tensors with `digest`, or for the launch's files."""
