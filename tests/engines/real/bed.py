@@ -48,6 +48,8 @@ class Bed:
             "tenant": self.cluster.tenant,
             "key": f"file:{self.cluster.directory / 'tenant.key'}",
             "lookup_deadline_ms": LOOKUP_DEADLINE_MS,
+            # Cases lose a block by killing one node or flipping one byte, which parity would hide.
+            "redundancy": "single",
         }
 
     def python(self, engine: str) -> Path:
