@@ -58,19 +58,22 @@ def node_stopped(bed: Bed) -> Iterator[Row]:
     yield _picked_up(bed, "vllm: hits again after the node goes on", 202)
 
 
-def node_killed(bed: Bed) -> Iterator[Row]:
+def default_redundancy(bed: Bed) -> Iterator[Row]:
     """With the default redundancy, the death of a data node costs no hit, old or new."""
     fleet = bed.fleet
     before, since = Prompt(prompt(240, 1500)), Prompt(prompt(241, 1500))
     references = fleet.references([before, since])
-    fleet.stored(fleet.store, [before])
+    settings = fleet.kv(space="protected")
+    del settings["redundancy"]
+    engine = fleet.changing(fleet.spec(kv=settings, prefix_caching=False))
+    fleet.stored(engine, [before])
     verdict = Verdict("vllm: whole prompts are hit while a data node is dead")
     victim = bed.cluster.data_nodes[0]
     victim.kill()
     try:
-        fleet.stored(fleet.store, [since])
-        counted = Counted(fleet.load)
-        verdict.outputs(fleet.load.generate([before, since]), references)
+        fleet.stored(engine, [since])
+        counted = Counted(engine)
+        verdict.outputs(engine.generate([before, since]), references)
         verdict.hits_of(counted, before.hit_tokens + since.hit_tokens)
     finally:
         victim.start()
@@ -176,7 +179,7 @@ def cluster_down(bed: Bed) -> Iterator[Row]:
 
 CASES = [
     Case("vllm-node-stopped", "vllm", node_stopped),
-    Case("vllm-node-killed", "vllm", node_killed),
+    Case("vllm-default-redundancy", "vllm", default_redundancy, core=True),
     Case("vllm-aborted", "vllm", aborted),
     Case("vllm-slow", "vllm", slower_than_deadline),
     Case("vllm-cluster-down", "vllm", cluster_down),
