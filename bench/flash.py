@@ -267,9 +267,9 @@ def _amplification() -> list[Figure]:
             trace.write(f'{{"hash_ids": [{", ".join(map(str, request))}]}}\n')
         trace.flush()
         last = run_example("flash", "replay_flash", trace.name, "20").splitlines()[-1].split()
-    beside = {"a byte put": last[5]}
+    beside = {"a byte put": last[4]}
     bound = Bound(1.3, 1.1, at_least=False)
     return [
-        Figure("flash_write_amplification", "", [float(last[4])], bound, beside),
-        Figure("flash_hit_rate_vs_memory", "", [float(last[3])], Bound(0.98, 1.0), {}),
+        Figure("flash_write_amplification", "", [float(last[3])], bound, beside),
+        Figure("flash_hit_rate_vs_memory", "", [float(last[2])], Bound(0.98, 1.0), {}),
     ]

@@ -294,9 +294,9 @@ class DataNodeConfig(_Section):
     huge_pages: bool = True
     """Uses huge pages where the kernel has them (from Linux 6.1, regardless of `shmem_enabled`).
     The node is slower without them."""
-    eviction_policy: Literal["reuse", "lru"] = "reuse"
-    """Which blocks leave memory first: `reuse` is LRU with a credit for reused blocks, and `lru`
-    is plain LRU."""
+    eviction_policy: Literal["lru", "reuse"] = "lru"
+    """Has no effect: the least recently used blocks leave memory first. Both values are accepted,
+    so that the files of earlier releases load."""
     stop_deadline_ms: int = Field(default=5_000, ge=0, le=600_000)
     """How long requests in flight may continue after SIGTERM."""
     metadata_deadline_ms: int = Field(default=2_000, ge=100, le=60_000)

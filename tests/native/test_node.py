@@ -160,10 +160,3 @@ def test_bits_flip_only_where_faults_are_injected() -> None:
         node.flip_bit(SPACE, bytes(16), 0)
     with idle_node(fault_injection=True) as node:
         assert not node.flip_bit(SPACE, bytes(16), 0)
-
-
-def test_an_eviction_policy_is_chosen_by_name() -> None:
-    given = {"cluster": bytes(16), "node": 1, "incarnation": 1, "arena_bytes": 16 << 20}
-    assert native.Node(**given, eviction_policy="lru").stats()["blocks"] == 0
-    with pytest.raises(ValueError, match='unknown eviction policy "mru"'):
-        native.Node(**given, eviction_policy="mru")

@@ -41,7 +41,6 @@ def native_node(
         extent_bytes=config.extent_mib * MIB,
         prefault=config.prefault,
         huge_pages=config.huge_pages,
-        eviction_policy=config.eviction_policy,
         reactors=limits.reactors,
         spin_us=serving.spin_us,
         connections_max=limits.connections_max,

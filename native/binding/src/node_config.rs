@@ -1,27 +1,22 @@
 //! Turns the keywords of a data node's constructor into the settings of its parts.
 
 use holdfast_engine::EngineConfig;
-use holdfast_engine::eviction::policy_named;
 use holdfast_node::RdmaSettings;
 use holdfast_verbs::Priority;
 use pyo3::prelude::*;
 
-use crate::errors::value_error;
 use crate::rdma_ports::port_choice;
 
 pub(crate) fn engine_config(
     (arena_bytes, extent_bytes, prefault, huge_pages): (u64, u64, bool, bool),
-    eviction_policy: &str,
-) -> PyResult<EngineConfig> {
-    let mut config = EngineConfig {
+) -> EngineConfig {
+    EngineConfig {
         arena_bytes,
         extent_bytes,
         prefault,
         huge_pages,
         ..EngineConfig::default()
-    };
-    config.eviction.policy = policy_named(eviction_policy).map_err(value_error)?;
-    Ok(config)
+    }
 }
 
 pub(crate) fn rdma_settings(

@@ -1175,7 +1175,6 @@ class Node:
         extent_bytes: int = 16 << 20,
         prefault: bool = True,
         huge_pages: bool = True,
-        eviction_policy: str = "reuse",
         reactors: int = 1,
         spin_us: int | None = None,
         connections_max: int = 1024,

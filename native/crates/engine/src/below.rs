@@ -44,8 +44,8 @@ impl Engine {
         })
     }
 
-    /// Pins the blocks among `ids` that the put `write_id` wrote, and returns them in `out`. The
-    /// eviction policy does not count this as a use.
+    /// Pins the blocks among `ids` that the put `write_id` wrote, and returns them in `out`. This
+    /// does not count as a use.
     pub fn hold_written(
         &self,
         space: u32,

@@ -1,7 +1,5 @@
 use thiserror::Error;
 
-use crate::eviction::{POLICIES, PolicyFactory};
-
 /// Smallest extent, bytes.
 pub const EXTENT_BYTES_MIN: u64 = 1 << 20;
 /// Largest extent, bytes.
@@ -54,8 +52,6 @@ impl Default for EngineConfig {
 /// The settings that control which blocks are evicted.
 #[derive(Debug, Clone)]
 pub struct EvictionConfig {
-    /// Creates the policy that ranks the blocks of one class (one tenant and slot size).
-    pub policy: PolicyFactory,
     /// The number of slots examined per eviction, from 2 to 1024. Victims come from the
     /// worst-ranked 1/`scan_slots` of their class.
     pub scan_slots: u32,
@@ -68,7 +64,6 @@ pub struct EvictionConfig {
 impl Default for EvictionConfig {
     fn default() -> Self {
         Self {
-            policy: POLICIES[0].1,
             scan_slots: 64,
             window_slots_max: 1 << 18,
         }
@@ -116,14 +111,6 @@ pub enum ConfigError {
         min: u32,
         /// Largest value allowed.
         max: u32,
-    },
-    /// No built-in eviction policy has this name.
-    #[error("unknown eviction policy {name:?}; choose one of {known:?}")]
-    EvictionPolicy {
-        /// The configured name.
-        name: String,
-        /// The names of the built-in policies.
-        known: Vec<&'static str>,
     },
     /// `index_blocks_max` exceeds the number of blocks that the engine can address.
     #[error("index_blocks_max is {0}; at most {SLOTS_MAX}")]

@@ -11,7 +11,7 @@ mod config;
 pub mod conformance;
 mod engine;
 mod error;
-pub mod eviction;
+mod eviction;
 mod extent;
 mod handles;
 pub mod measure;

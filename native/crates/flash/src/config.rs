@@ -74,16 +74,12 @@ pub struct AdmissionConfig {
     pub ghost_ids: u32,
 }
 
-/// The rule for which cache blocks are kept when their segment is reclaimed. A block is kept if it
-/// has been idle for at most `base_percent` + `credit_percent` x log2(1 + uses) percent of a
-/// residence time. A residence time is the time that it takes to write all cache segments once.
+/// The rule for which cache blocks are kept when their segment is reclaimed. A residence time is
+/// the time that it takes to write all cache segments once.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReclaimConfig {
-    /// How recently any block must have been used, in percent of a residence time (0 to 400).
-    pub base_percent: u32,
-    /// The extra time for each doubling of the use count, in percent of a residence time (0 to
-    /// 400).
-    pub credit_percent: u32,
+    /// How recently a block must have been used, in percent of a residence time (0 to 400).
+    pub idle_percent: u32,
 }
 
 impl Default for AdmissionConfig {
@@ -98,10 +94,7 @@ impl Default for AdmissionConfig {
 
 impl Default for ReclaimConfig {
     fn default() -> Self {
-        Self {
-            base_percent: 40,
-            credit_percent: 20,
-        }
+        Self { idle_percent: 80 }
     }
 }
 
@@ -202,14 +195,8 @@ impl FlashConfig {
                 1 << 28,
             ),
             (
-                "reclaim.base_percent",
-                self.reclaim.base_percent.into(),
-                0,
-                400,
-            ),
-            (
-                "reclaim.credit_percent",
-                self.reclaim.credit_percent.into(),
+                "reclaim.idle_percent",
+                self.reclaim.idle_percent.into(),
                 0,
                 400,
             ),

@@ -10,7 +10,7 @@ const MARKS: usize = 128;
 /// as many blocks are inserted as the class holds. The tick does not change within a batch, so the
 /// blocks of one request have the same age.
 #[derive(Debug)]
-pub struct Clock {
+pub(crate) struct Clock {
     inserts: u64,
     inserts_per_tick: u64,
     blocks: u64,
@@ -67,12 +67,12 @@ impl Clock {
 
     /// Returns the tick of the current batch.
     #[inline]
-    pub fn tick(&self) -> u32 {
+    pub(crate) fn tick(&self) -> u32 {
         self.tick
     }
 
     /// Returns the number of ticks in one residence time.
-    pub fn residence_ticks(&self) -> u32 {
+    pub(crate) fn residence_ticks(&self) -> u32 {
         (self.blocks / self.inserts_per_tick).max(1) as u32
     }
 

@@ -1,40 +1,17 @@
-//! Eviction policies of the memory tier.
+//! Eviction from the memory tier: least recently used first, and the end of a prompt before its
+//! start.
 //!
-//! An [`EvictionPolicy`] keeps 32 bits of metadata for each block and returns a [`Ranking`] of
-//! them. The engine scans for the blocks that rank worst. It takes its policy from
-//! [`crate::EvictionConfig::policy`].
+//! Each block has 32 bits of [`EvictionMetadata`]. A [`Ranking`] orders them, and a [`VictimScan`]
+//! finds the blocks that rank worst.
 
 mod clock;
-mod ghost;
-mod lru;
 mod metadata;
-mod policy;
-mod reuse;
+mod ranking;
 #[cfg(test)]
 mod tests;
 mod victim_scan;
 
-pub use clock::Clock;
-pub(crate) use metadata::position_of_class;
-pub use metadata::{BlockKind, EvictionMetadata};
-pub use policy::{Admission, EvictionPolicy, PolicyFactory, Ranking};
+pub(crate) use clock::Clock;
+pub(crate) use metadata::{EvictionMetadata, position_of_class};
+pub(crate) use ranking::Ranking;
 pub(crate) use victim_scan::{CHUNK_SLOTS, SlotRanks, VictimScan};
-
-/// The built-in policies, by their names in a data node's configuration. The first is the default.
-pub const POLICIES: &[(&str, PolicyFactory)] = &[
-    ("reuse", || Box::new(reuse::ReusePolicy::default())),
-    ("lru", || Box::new(lru::LruPolicy)),
-];
-
-/// Returns the built-in policy of this name.
-///
-/// # Errors
-/// Fails if no built-in policy has the name.
-pub fn policy_named(name: &str) -> Result<PolicyFactory, crate::ConfigError> {
-    let found = POLICIES.iter().find(|(known, _)| *known == name);
-    let unknown = || crate::ConfigError::EvictionPolicy {
-        name: name.to_owned(),
-        known: POLICIES.iter().map(|(known, _)| *known).collect(),
-    };
-    found.map(|(_, policy)| *policy).ok_or_else(unknown)
-}

@@ -1,185 +1,44 @@
 use proptest::prelude::*;
 
-use super::metadata::TOUCHES_MAX;
 use super::{
-    Admission, BlockKind, CHUNK_SLOTS, Clock, EvictionMetadata, EvictionPolicy, POLICIES,
-    PolicyFactory, Ranking, SlotRanks, VictimScan, policy_named, position_of_class,
+    CHUNK_SLOTS, Clock, EvictionMetadata, Ranking, SlotRanks, VictimScan, position_of_class,
 };
 use crate::record::Slot;
 
-/// A class of `slots` slots whose clock can be set forward.
-struct Bench {
-    policy: Box<dyn EvictionPolicy>,
-    clock: Clock,
-    slots: u64,
-}
-
-impl Bench {
-    fn new(policy: PolicyFactory, slots: u64) -> Self {
-        let (mut policy, mut clock) = (policy(), Clock::new(0));
-        policy.resize(slots);
-        clock.resize(slots);
-        clock.begin_batch(0, slots);
-        Self {
-            policy,
-            clock,
-            slots,
-        }
-    }
-
-    fn admit(&mut self, position: u32) -> EvictionMetadata {
-        self.clock.inserted();
-        let admission = Admission {
-            hash: 1,
-            recalled: 0,
-            position,
-            deepest: false,
-        };
-        self.policy.admit(&self.clock, admission)
-    }
-
-    fn admit_as(&mut self, hash: u64, deepest: bool) -> EvictionMetadata {
-        self.clock.inserted();
-        let admission = Admission {
-            hash,
-            recalled: 0,
-            position: 9,
-            deepest,
-        };
-        self.policy.admit(&self.clock, admission)
-    }
-
-    fn pass(&mut self, inserts: u64) {
-        for _ in 0..inserts {
-            self.admit(0);
-        }
-        self.clock.begin_batch(0, self.slots);
-    }
-
-    fn rank(&mut self, metadata: EvictionMetadata, priority: u8) -> u32 {
-        self.policy.ranking(&self.clock).rank(metadata, priority)
-    }
-}
-
-/// What every policy must do.
-fn policy_contract(policy: PolicyFactory) {
-    let mut bench = Bench::new(policy, 1000);
-    let old = bench.admit(3);
-    bench.pass(100);
-    let (shallow, deep) = (bench.admit(3), bench.admit(40));
-    bench.pass(1);
-    assert!(
-        bench.rank(old, 0) > bench.rank(shallow, 0),
-        "the older goes first"
-    );
-    assert!(
-        bench.rank(deep, 0) > bench.rank(shallow, 0),
-        "the deeper goes first"
-    );
-    assert!(bench.rank(old, 0) > bench.rank(deep, 0), "age before depth");
-    bench.pass(50);
-    assert!(
-        bench.rank(old, 1) < bench.rank(old, 0),
-        "a higher priority stays longer"
-    );
-    let used = bench.policy.touch(&bench.clock, old);
-    assert!(
-        bench.rank(used, 0) < bench.rank(shallow, 0),
-        "a used block is young"
-    );
-    assert_eq!(used.position_class(), old.position_class());
-    assert_eq!(used.touches(), 2);
-    bench.policy.evicted(5, used);
-    assert!(bench.policy.recall(5) <= 2);
-    assert_eq!(bench.policy.recall(5), 0, "recalled once");
-}
-
 #[test]
-fn every_policy_keeps_the_contract() {
-    for (_, policy) in POLICIES {
-        policy_contract(*policy);
-    }
-}
-
-#[test]
-fn priority_and_reuse_make_younger() {
-    let mut bench = Bench::new(policy_named("reuse").expect("a policy"), 1000);
-    let block = bench.admit(0);
-    bench.pass(600);
-    assert!(bench.rank(block, 1) < bench.rank(block, 0));
-    let once = bench.admit(0);
-    bench.pass(100);
-    let used = bench.policy.touch(&bench.clock, once);
-    assert_eq!(
-        bench.rank(used, 0),
-        bench.rank(
-            EvictionMetadata::new(bench.clock.tick(), 1, 0, BlockKind::Ordinary),
-            0
-        )
-    );
-    // Many evictions are regretted: reuse counts from now on.
-    for hash in 0..500u64 {
-        let hash = hash << 40;
-        bench.policy.evicted(hash, used);
-        assert_eq!(bench.policy.recall(hash), 2);
-    }
-    let fresh = EvictionMetadata::new(bench.clock.tick(), 1, 0, BlockKind::Ordinary);
-    assert!(bench.rank(used, 0) < bench.rank(fresh, 0));
-}
-
-#[test]
-fn deepest_blocks_go_first_only_where_they_never_come_again() {
-    for comes_again in [false, true] {
-        let mut bench = Bench::new(policy_named("reuse").expect("a policy"), 1000);
-        for round in 0..40u64 {
-            let words: Vec<(u64, EvictionMetadata)> = (0..100)
-                .map(|step| {
-                    (
-                        round * 100 + step,
-                        bench.admit_as(round * 100 + step, step % 2 == 0),
-                    )
-                })
-                .collect();
-            bench.pass(100);
-            for (number, metadata) in words {
-                let ordinary = number % 2 == 1;
-                if (ordinary || comes_again) && number % 3 == 0 {
-                    bench.policy.touch(&bench.clock, metadata);
-                } else {
-                    bench.policy.evicted(number, metadata);
-                }
-            }
-        }
-        let tick = bench.clock.tick();
-        let deepest = EvictionMetadata::new(tick, 1, 9, BlockKind::Deepest);
-        let sample = EvictionMetadata::new(tick, 1, 9, BlockKind::DeepestSample);
-        let ordinary = EvictionMetadata::new(tick, 1, 9, BlockKind::Ordinary);
-        assert_eq!(bench.rank(sample, 0), bench.rank(ordinary, 0));
-        assert_eq!(
-            bench.rank(deepest, 0) > bench.rank(ordinary, 0),
-            !comes_again
-        );
-    }
+fn age_ranks_before_depth_and_only_the_last_use_counts() {
+    let mut clock = Clock::new(0);
+    clock.resize(1000);
+    (0..900).for_each(|_| clock.inserted());
+    clock.begin_batch(0, 1000);
+    let rank = |metadata, priority| Ranking::at(&clock).rank(metadata, priority);
+    let old = EvictionMetadata::new(100, 3);
+    let [shallow, deep] = [3000, 3300].map(|position| EvictionMetadata::new(200, position));
+    assert!(rank(deep, 0) > rank(shallow, 0), "the deeper goes first");
+    assert!(rank(old, 0) > rank(deep, 0), "age before depth");
+    assert!(rank(old, 1) < rank(shallow, 0), "a priority stays longer");
+    assert!(rank(old, 255) < rank(old, 254));
+    assert!(rank(old.touched(300), 0) < rank(shallow, 0));
+    let often = (101..=150).fold(old, EvictionMetadata::touched);
+    assert_eq!(often.touches(), 15);
+    assert_eq!(rank(often, 0), rank(EvictionMetadata::new(150, 3), 0));
 }
 
 proptest! {
     #[test]
-    fn words_keep_what_they_are_given(
+    fn metadata_keeps_what_it_is_given(
         tick in any::<u32>(),
-        touches in 1u32..30,
-        position in any::<u32>(),
+        position in prop_oneof![0u32..64, 0u32..20_000, any::<u32>()],
         later in 0u32..(1 << 19),
     ) {
-        let metadata = EvictionMetadata::new(tick, touches, position, BlockKind::Deepest);
-        prop_assert_eq!(metadata.touches(), touches.min(TOUCHES_MAX));
-        prop_assert_eq!(metadata.kind(), BlockKind::Deepest);
-        prop_assert!(position_of_class(metadata.position_class()) <= position);
+        let metadata = EvictionMetadata::new(tick, position);
+        let first = position_of_class(metadata.position_class());
+        prop_assert!(first <= position);
+        prop_assert!(position.min((1 << 19) - 1) - first <= first / 16);
+        prop_assert_eq!(EvictionMetadata::new(tick, first), metadata);
         prop_assert_eq!(metadata.age(tick.wrapping_add(later)), later as i32);
-        let same_use = metadata.touched(tick.wrapping_add(later), false);
-        prop_assert_eq!(same_use.age(tick.wrapping_add(later)), 0);
-        prop_assert_eq!(same_use.kind(), BlockKind::Deepest);
-        let used = metadata.touched(tick, true);
-        prop_assert_eq!(used.kind(), BlockKind::Ordinary);
+        let used = metadata.touched(tick.wrapping_add(later));
+        prop_assert_eq!((used.age(tick.wrapping_add(later)), used.touches()), (0, 2));
         prop_assert_eq!(used.position_class(), metadata.position_class());
     }
 }
@@ -222,11 +81,11 @@ proptest! {
         let slack = 2 * (ranks.len() / scan_slots as usize + 1) + CHUNK_SLOTS as usize;
         for taken in 0..evictable {
             let slots = Ranks(ranks.clone());
-            let slot = victim_scan.next(&slots, &mut Ranking::default).expect("a victim is left");
+            let slot = victim_scan.next(&slots, Ranking::default()).expect("a victim is left");
             let rank = ranks[slot as usize];
             prop_assert!(rank >= order[(taken + slack).min(order.len() - 1)]);
             ranks[slot as usize] = 0;
         }
-        prop_assert_eq!(victim_scan.next(&Ranks(ranks), &mut Ranking::default), None);
+        prop_assert_eq!(victim_scan.next(&Ranks(ranks), Ranking::default()), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the blocks that a policy ranks worst, at a constant cost for each victim.
+//! Finds the blocks that rank worst, at a constant cost for each victim.
 
 use super::Ranking;
 use crate::record::Slot;
@@ -57,13 +57,9 @@ impl VictimScan {
         }
     }
 
-    /// Returns the next victim, or `None` if nothing in the class may be evicted now. Calls
-    /// `ranking` once for each window.
-    pub(crate) fn next(
-        &mut self,
-        slots: &impl SlotRanks,
-        ranking: &mut dyn FnMut() -> Ranking,
-    ) -> Option<Slot> {
+    /// Returns the next victim, or `None` if nothing in the class may be evicted now. A window
+    /// keeps the `ranking` with which it began.
+    pub(crate) fn next(&mut self, slots: &impl SlotRanks, ranking: Ranking) -> Option<Slot> {
         let mut empty_windows = 0;
         while empty_windows < 2 {
             while let Some(key) = self.victims.pop() {
@@ -82,13 +78,13 @@ impl VictimScan {
     }
 
     /// Scans about `budget` more slots, but not beyond the end of the current window.
-    fn look(&mut self, slots: &impl SlotRanks, budget: u64, ranking: &mut dyn FnMut() -> Ranking) {
+    fn look(&mut self, slots: &impl SlotRanks, budget: u64, ranking: Ranking) {
         let chunks = slots.chunks();
         if chunks == 0 {
             return;
         }
         if !self.open {
-            self.open_window(chunks * u64::from(CHUNK_SLOTS), ranking());
+            self.open_window(chunks * u64::from(CHUNK_SLOTS), ranking);
         }
         let step = scatter_step(chunks);
         let keep = self.keep();

@@ -1,6 +1,4 @@
-use crate::eviction::{
-    Admission, CHUNK_SLOTS, Clock, EvictionMetadata, EvictionPolicy, Ranking, SlotRanks, VictimScan,
-};
+use crate::eviction::{CHUNK_SLOTS, Clock, EvictionMetadata, Ranking, SlotRanks, VictimScan};
 use crate::extent::ArenaExtents;
 use crate::record::{Slot, SlotState};
 use crate::{EvictionConfig, SpaceSpec};
@@ -43,7 +41,6 @@ pub(crate) struct Class {
     /// list.
     pub(crate) partial: Vec<u32>,
     pub(crate) clock: Clock,
-    pub(crate) policy: Box<dyn EvictionPolicy>,
     /// The evictions left until this class next checks whether to take another class's extent.
     pub(crate) evictions_to_review: u32,
     victim_scan: VictimScan,
@@ -70,7 +67,6 @@ impl Class {
             extents: Vec::new(),
             partial: Vec::new(),
             clock: Clock::new(engine_time),
-            policy: (eviction.policy)(),
             evictions_to_review: 0,
             victim_scan: VictimScan::new(eviction.scan_slots, eviction.window_slots_max),
             turn: 0,
@@ -117,7 +113,6 @@ impl Class {
     fn resized(&mut self) {
         let slots = self.extents.len() as u64 * u64::from(self.extent_slots);
         self.clock.resize(slots);
-        self.policy.resize(slots);
     }
 
     pub(crate) fn victim(&mut self, extents: &ArenaExtents, spaces: &Spaces) -> Option<Slot> {
@@ -128,8 +123,7 @@ impl Class {
             extents,
             spaces,
         };
-        let (policy, clock) = (&mut self.policy, &self.clock);
-        self.victim_scan.next(&slots, &mut || policy.ranking(clock))
+        self.victim_scan.next(&slots, Ranking::at(&self.clock))
     }
 
     /// Returns the engine time of the oldest use among a sample of blocks, or `now` if the sample
@@ -169,22 +163,14 @@ impl Class {
             .min_by_key(|&number| extents.extent(number).used)
     }
 
-    pub(crate) fn admit(&mut self, admission: Admission) -> EvictionMetadata {
+    pub(crate) fn admit(&mut self, position: u32) -> EvictionMetadata {
         self.clock.inserted();
-        self.policy.admit(&self.clock, admission)
-    }
-
-    #[inline]
-    pub(crate) fn touch(&mut self, metadata: EvictionMetadata) -> EvictionMetadata {
-        self.policy.touch(&self.clock, metadata)
+        EvictionMetadata::new(self.clock.tick(), position)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
         let lists = (self.extents.capacity() + self.partial.capacity()) * size_of::<u32>();
-        (size_of::<Self>() + lists) as u64
-            + self.victim_scan.heap_bytes()
-            + size_of_val(&*self.policy) as u64
-            + self.policy.heap_bytes()
+        (size_of::<Self>() + lists) as u64 + self.victim_scan.heap_bytes()
     }
 }
 

@@ -101,7 +101,7 @@ impl State {
     }
 
     /// Takes a new slot for the block in `slot`, which must leave its extent. The block may be
-    /// recently used, so the policy's next victims are evicted to make room for it. Returns `None`
+    /// recently used, so the class's next victims are evicted to make room for it. Returns `None`
     /// if the block is itself evicted, or no slot becomes free.
     fn slot_for_unpinned(&mut self, class: u32, slot: Slot) -> Option<Slot> {
         for _ in 0..VICTIMS_MAX {

@@ -166,7 +166,7 @@ impl State {
     fn touch(&mut self, slot: Slot) {
         let class = self.class_of(slot) as usize;
         let record = self.extents.record_mut(slot);
-        record.metadata = self.classes[class].touch(record.metadata);
+        record.metadata = record.metadata.touched(self.classes[class].clock.tick());
     }
 
     /// Fixes the class's clock tick for the batch that is starting.
@@ -238,9 +238,6 @@ impl State {
         if self.spaces.get(record.space()).dropped {
             self.counters.deleted += 1;
         } else {
-            let hash = self.hash.of(&record.id);
-            let class = self.class_of(slot) as usize;
-            self.classes[class].policy.evicted(hash, record.metadata);
             self.counters.evictions += 1;
             // A block with readers is never evicted, so a pinned victim has only a timed pin.
             self.counters.pins_ended += u64::from(record.state() == SlotState::Pinned);

@@ -5,7 +5,7 @@
 
 use super::{RecordHashes, State};
 use crate::BlockLocation;
-use crate::eviction::{Admission, position_of_class};
+use crate::eviction::position_of_class;
 use crate::record::{Slot, SlotState};
 
 /// A block whose bytes the caller must copy before [`State::finish_relocation`].
@@ -99,12 +99,8 @@ impl State {
             if host != self.class_of(from) {
                 // Ticks are not comparable across classes, so create new eviction metadata.
                 self.begin_batch(host);
-                record.metadata = self.classes[host as usize].admit(Admission {
-                    hash,
-                    recalled: 0,
-                    position: position_of_class(record.metadata.position_class()),
-                    deepest: false,
-                });
+                let position = position_of_class(record.metadata.position_class());
+                record.metadata = self.classes[host as usize].admit(position);
             }
             record.set_state(SlotState::Committed);
             *self.extents.record_mut(to) = record;

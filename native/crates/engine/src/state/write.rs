@@ -4,7 +4,6 @@ use super::drain::Claim;
 use super::place::{ExtentMove, Placed};
 use super::relocate::Relocation;
 use super::{Found, LOOKUP_KEYS, State};
-use crate::eviction::Admission;
 use crate::record::{Record, Slot, SlotState, SpaceHandle};
 use crate::state::class::{class_key, slot_bytes};
 use crate::{BlockId, BlockLocation, Millis, PutKey, RefusedReason, SpaceSpec};
@@ -48,9 +47,6 @@ pub(crate) struct Put<'a> {
     /// Whether `spec` may be outdated, and so must not update a registered space.
     keeps_terms: bool,
     pub(super) now: Millis,
-    deepest: u32,
-    /// The use count that each key's block had before its eviction. It is filled in the first step.
-    recalled: Vec<u8>,
     steps: u32,
     /// Set when nothing could be evicted for a key, so that later keys do not try again under the
     /// same lock.
@@ -76,7 +72,6 @@ impl<'a> Put<'a> {
         write_id: u32,
         now: Millis,
     ) -> Self {
-        let deepest = writes.iter().map(|write| write.position).max();
         Self {
             spec,
             writes,
@@ -85,8 +80,6 @@ impl<'a> Put<'a> {
             copies: false,
             keeps_terms: false,
             now,
-            deepest: deepest.unwrap_or(0),
-            recalled: Vec::new(),
             steps: 0,
             stuck: false,
             sources: None,
@@ -155,9 +148,6 @@ impl State {
         let class = self.spaces.get(handle).class;
         self.begin_batch(class);
         self.resume_drain(class, put);
-        if put.steps == 1 {
-            self.recall(put, class);
-        }
         while put.results.len() < put.writes.len() {
             let first = put.results.len();
             let last = put.writes.len().min(first + LOOKUP_KEYS);
@@ -173,31 +163,6 @@ impl State {
         }
         self.abandon_drain(put);
         Step::Done
-    }
-
-    /// Asks the policy for the use count that each key's block had before its eviction.
-    ///
-    /// A use of a block implies a use of every earlier block of its prefix. A block that the policy
-    /// has forgotten therefore inherits the count of a deeper block, so a prefix is recalled as a
-    /// whole.
-    fn recall(&mut self, put: &mut Put<'_>, class: u32) {
-        let policy = &mut self.classes[class as usize].policy;
-        put.recalled.resize(put.writes.len(), 0);
-        let mut deeper = PutKey {
-            id: [0; 16],
-            position: 0,
-        };
-        let mut uses = 0;
-        for (write, recalled) in put.writes.iter().zip(&mut put.recalled).rev() {
-            if write.position >= deeper.position {
-                // Within one prefix, positions decrease in this reverse loop. This position did
-                // not, so it belongs to another prefix.
-                uses = 0;
-            }
-            uses = uses.max(policy.recall(self.hash.of(&write.id)));
-            *recalled = uses as u8;
-            deeper = *write;
-        }
     }
 
     fn settle_result(&mut self, put: &mut Put<'_>, result: KeyResult) {
@@ -321,12 +286,7 @@ impl State {
         let birth = space.birth(put.age_ms, put.now);
         let (block_bytes, class) = (space.block_bytes, space.class);
         let class = &mut self.classes[class as usize];
-        let metadata = class.admit(Admission {
-            hash,
-            recalled: u32::from(put.recalled[index]),
-            position: write.position,
-            deepest: write.position == put.deepest,
-        });
+        let metadata = class.admit(write.position);
         class.used += 1;
         let slot_bytes = class.slot_bytes;
         self.engine_time += slot_bytes;

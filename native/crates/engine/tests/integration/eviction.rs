@@ -45,37 +45,29 @@ fn among_equals_the_deepest_go_first() {
     for number in 5000..5256 {
         assert!(put(&engine, &spec, id(number), number, 0));
     }
-    // Position classes are logarithmic: all beyond 192 are one class.
     for first in [0, 1000] {
-        assert_eq!(
-            count(&engine, &spec, first..first + 192, 0),
-            192,
-            "heads stay"
-        );
+        let heads = count(&engine, &spec, first..first + 384, 0);
+        assert_eq!(heads, 384, "heads stay");
     }
-    let tails = count(&engine, &spec, (192..512).chain(1192..1512), 0);
-    assert_eq!(tails, 640 - 256, "tails go");
+    let tails = count(&engine, &spec, (384..512).chain(1384..1512), 0);
+    assert_eq!(tails, 0, "tails go");
 }
 
 #[test]
-fn blocks_used_again_and_again_survive_scans() {
+fn an_ended_session_goes_before_a_younger_one_however_often_it_was_used() {
     let (engine, spec) = small();
-    let hot: Vec<_> = (0..100).map(id).collect();
-    let mut hits = Vec::new();
-    let mut scanned = 10_000;
-    for _round in 0..40 {
-        let found = touch(&engine, &spec, 0..100);
-        hits.push(found);
-        put_prefix(&engine, &spec, &hot, 0);
-        // One-time blocks, more than the whole room: plain recency loses everything.
-        for _request in 0..36 {
-            let ids: Vec<_> = (scanned..scanned + 30).map(id).collect();
-            scanned += 30;
-            assert_eq!(put_prefix(&engine, &spec, &ids, 0), 30);
-        }
+    let prefix = |first: u64, blocks: u64| {
+        let ids: Vec<_> = (first..first + blocks).map(id).collect();
+        put_prefix(&engine, &spec, &ids, 0);
+    };
+    for turn in 0..20 {
+        prefix(0, 400);
+        prefix(10_000 + 100 * turn, 100);
     }
-    let late: usize = hits[20..].iter().sum();
-    assert!(late >= 1800, "hits of 100 in each round: {hits:?}");
+    prefix(1000, 400);
+    prefix(2000, 600);
+    assert_eq!(count(&engine, &spec, 0..400, 0), 0);
+    assert_eq!(count(&engine, &spec, 1000..1400, 0), 400);
     engine.verify();
 }
 
@@ -181,7 +173,7 @@ fn conversations() -> Vec<Vec<u64>> {
 }
 
 #[test]
-fn conversations_are_served_about_as_well_as_by_recency_or_better() {
+fn conversations_are_served_as_well_as_by_an_exact_lru() {
     let trace = conversations();
     let requests: Vec<&[u64]> = trace.iter().map(Vec::as_slice).collect();
     let all = u64::from(u32::MAX);
@@ -195,10 +187,8 @@ fn conversations_are_served_about_as_well_as_by_recency_or_better() {
         let lru = lru_hits(requests.iter().copied(), capacity);
         assert!(replayed.blocks_max <= capacity);
         assert!(replayed.evictions > 0);
-        // The hash of ids, and with it which neighbours are compared, is random in each run: at the
-        // largest capacity 0.972 of LRU, give or take 0.002.
         assert!(
-            replayed.hits as f64 >= 0.96 * lru as f64,
+            replayed.hits as f64 >= 0.99 * lru as f64,
             "{} hits with {capacity} blocks, LRU has {lru}",
             replayed.hits
         );
@@ -222,7 +212,6 @@ fn a_small_window_and_a_small_class_work() {
     let eviction = EvictionConfig {
         scan_slots: 2,
         window_slots_max: 1024,
-        ..EvictionConfig::default()
     };
     for capacity in [1, 2, 7, 100, 501] {
         let requests = requests.iter().map(Vec::as_slice);

@@ -7,7 +7,6 @@ mod lifetimes;
 mod memory;
 mod model;
 mod pinned;
-mod policies;
 mod races;
 mod retention;
 mod starved;

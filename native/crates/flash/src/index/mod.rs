@@ -15,7 +15,7 @@ use holdfast_index::{IdHash, NumberMap, Slot, Table};
 use crate::layout::SegmentKind;
 use last_use::EvictionOrder;
 pub(crate) use last_use::{LastUses, Rank, UseTime};
-pub(crate) use place::{Place, SpaceHandle, TOUCHES_MAX};
+pub(crate) use place::{Place, SpaceHandle};
 use slots::RecordHashes;
 pub(crate) use slots::{Record, Slots};
 pub(crate) use spaces::{AGE_UNIT_MS, Space, SpaceConflict, Spaces};

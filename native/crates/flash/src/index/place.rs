@@ -6,7 +6,6 @@ pub(crate) type SpaceHandle = u16;
 /// Most spaces that one store knows at a time.
 pub(crate) const SPACES_MAX: u16 = (1 << HANDLE_BITS) - 1;
 
-pub(crate) const TOUCHES_MAX: u8 = 3;
 /// The modulus of the stored tick of a block's last use.
 pub(crate) const TICKS: u8 = 64;
 
@@ -20,12 +19,12 @@ const PAGE_MASK: u64 = (1 << PAGE_BITS) - 1;
 const HANDLE_BITS: u32 = 14;
 const HANDLE_SHIFT: u32 = PAGE_BITS;
 const BIRTH_SHIFT: u32 = HANDLE_SHIFT + HANDLE_BITS;
-const TOUCHES_SHIFT: u32 = BIRTH_SHIFT + 8;
-const TICK_SHIFT: u32 = TOUCHES_SHIFT + 2;
+const REUSED: u64 = 1 << (BIRTH_SHIFT + 8);
+const TICK_SHIFT: u32 = 58;
 
 /// Bits 0-33 hold the page, counted over all segments, and bits 34-47 the space's handle. Bits
-/// 48-55 hold the creation time in the space's units, bits 56-57 the use count, and bits 58-63 the
-/// tick of the last use.
+/// 48-55 hold the creation time in the space's units, bit 56 whether the block was reused, and
+/// bits 58-63 the tick of the last use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(transparent)]
 pub(crate) struct Place(u64);
@@ -70,9 +69,9 @@ impl Place {
         (self.0 >> BIRTH_SHIFT) as u8
     }
 
-    /// Returns the number of distinct ticks in which the block was used, up to [`TOUCHES_MAX`].
-    pub(crate) fn touches(self) -> u8 {
-        (self.0 >> TOUCHES_SHIFT) as u8 & TOUCHES_MAX
+    /// Returns whether the block was used in a later tick than that of its write.
+    pub(crate) fn is_reused(self) -> bool {
+        self.0 & REUSED != 0
     }
 
     /// Returns the ticks since the last use, modulo [`TICKS`].
@@ -80,13 +79,12 @@ impl Place {
         tick.wrapping_sub((self.0 >> TICK_SHIFT) as u8) % TICKS
     }
 
-    /// Records a use at `tick`. Several uses in one tick count once.
+    /// Records a use at `tick`.
     #[inline]
     pub(crate) fn touched(self, tick: u8) -> Self {
-        let counted = u8::from(self.idle_ticks(tick) != 0);
-        let touches = (self.touches() + counted).min(TOUCHES_MAX);
-        let kept = self.0 & ((1 << TOUCHES_SHIFT) - 1);
-        Self(kept | u64::from(touches) << TOUCHES_SHIFT | u64::from(tick % TICKS) << TICK_SHIFT)
+        let reused = REUSED * u64::from(self.idle_ticks(tick) != 0);
+        let kept = self.0 & ((1 << TICK_SHIFT) - 1);
+        Self(kept | reused | u64::from(tick % TICKS) << TICK_SHIFT)
     }
 }
 
@@ -101,11 +99,11 @@ mod tests {
         let place = place.at(PAGE_MASK - 2);
         assert_eq!(place.page(), Some(PAGE_MASK - 2));
         assert_eq!((place.space(), place.birth()), (SPACES_MAX, 200));
-        assert_eq!((place.touches(), place.idle_ticks(63)), (0, 0));
+        assert_eq!((place.is_reused(), place.idle_ticks(63)), (false, 0));
         let touched = place.touched(64).touched(64);
-        assert_eq!((touched.touches(), touched.idle_ticks(66)), (1, 2));
+        assert_eq!((touched.is_reused(), touched.idle_ticks(66)), (true, 2));
         let often = (1..9).fold(place, |place, tick| place.touched(tick));
-        assert_eq!(often.touches(), TOUCHES_MAX);
+        assert_eq!(often.birth(), 200);
         assert_eq!(often.page(), place.page());
         assert!(place.doomed().is_doomed() && place.doomed().page().is_none());
     }

@@ -1,7 +1,7 @@
 use holdfast_index::Slot;
 
 use super::{State, TICKS_PER_RESIDENCE};
-use crate::index::{Record, TOUCHES_MAX};
+use crate::index::Record;
 use crate::layout::{Entry, FLAG_DEEPEST, FLAG_REINSERTED, SegmentKind};
 
 /// A block that is idle for this many ticks is always evicted. Reclaim visits each block at least
@@ -48,7 +48,7 @@ impl State {
         if entry.flags & FLAG_REINSERTED == 0 {
             let deepest = entry.flags & FLAG_DEEPEST != 0;
             let space = self.index.spaces_mut().get_mut(record.place.space());
-            space.reuse.ended(deepest, record.place.touches() > 0);
+            space.reuse.ended(deepest, record.place.is_reused());
         }
         if durable || (may_move && self.is_wanted(&record)) {
             return Fate::Move(slot);
@@ -110,15 +110,11 @@ impl State {
         }
     }
 
-    /// Returns whether a cache block was used recently enough to be kept, given its use count and
-    /// priority.
+    /// Returns whether a cache block was used recently enough to be kept, given its priority.
     fn is_wanted(&self, record: &Record) -> bool {
-        let config = &self.config.reclaim;
         let priority = f64::from(self.index.space_of(record).priority);
-        let touches = f64::from(record.place.touches().min(TOUCHES_MAX));
-        let residences = f64::from(config.base_percent) / 100.0
-            + f64::from(config.credit_percent) / 100.0 * (1.0 + touches).log2()
-            + PRIORITY_RESIDENCE * priority;
+        let residences =
+            f64::from(self.config.reclaim.idle_percent) / 100.0 + PRIORITY_RESIDENCE * priority;
         let ticks = (residences * TICKS_PER_RESIDENCE)
             .round()
             .min(IDLE_TICKS_MAX);
