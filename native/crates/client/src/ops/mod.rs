@@ -10,3 +10,4 @@ pub(crate) mod request;
 pub(crate) mod retry;
 pub(crate) mod routing;
 pub(crate) mod table;
+pub(crate) mod touches;

@@ -376,7 +376,9 @@ impl Shared {
 }
 
 fn is_idle(state: &State) -> bool {
-    state.operations.is_empty() && !state.pool.has_pending_work(Instant::now())
+    state.operations.is_empty()
+        && state.touches.next_timer().is_none()
+        && !state.pool.has_pending_work(Instant::now())
 }
 
 /// Blocks all signals on the calling thread, so that they go to the application's own threads.

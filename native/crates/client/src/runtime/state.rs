@@ -17,6 +17,7 @@ use crate::ops::operation::{Call, OperationKind, OperationShared, Running};
 use crate::ops::request::Request;
 use crate::ops::routing::Target;
 use crate::ops::table::OperationTable;
+use crate::ops::touches::Touches;
 use crate::rdma::RdmaState;
 use crate::stripe::StripeScheduler;
 use crate::{ClientConfig, ClientError, ClusterMap};
@@ -27,6 +28,7 @@ pub(crate) struct State {
     pub operations: OperationTable,
     pub rdma: RdmaState,
     pub stripes: StripeScheduler,
+    pub touches: Touches,
     pub durable: DurableCoordinator,
     pub driver: DriverState,
 }
@@ -38,6 +40,7 @@ impl State {
             operations: OperationTable::new(&config)?,
             rdma: RdmaState::new(&config)?,
             stripes: StripeScheduler::default(),
+            touches: Touches::default(),
             durable: DurableCoordinator::default(),
             driver: DriverState::new(config.spin_us, Arc::clone(poller)),
             pool: ConnectionPool::new(config, Arc::clone(poller)),
@@ -195,7 +198,8 @@ impl State {
         if running.close_stripes() || running.durable.is_some() {
             (self.pool).skip_remaining(running.token(), &running.connections, &mut self.rdma);
         }
-        self.stripes.on_finished(&running, &mut self.pool);
+        self.stripes.on_finished(&running);
+        self.touches.collect(&running, &mut self.pool);
         self.operations.finish(&mut running);
     }
 

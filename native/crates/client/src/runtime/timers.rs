@@ -10,12 +10,13 @@ use crate::ops::durable::POLL_INTERVAL;
 use crate::ops::table::OperationTimer;
 
 impl State {
-    /// Returns when the earliest operation, pool or RDMA timer expires.
+    /// Returns when the earliest operation, pool, RDMA or touch timer expires.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
         let timers = [
             self.operations.next_timer(),
             self.pool.next_timer(),
             self.rdma.next_timer(),
+            self.touches.next_timer(),
         ];
         timers.into_iter().flatten().min()
     }
@@ -43,6 +44,8 @@ impl State {
                 }
             } else if let Some(timer) = self.rdma.pop_timer(due) {
                 self.pool.on_rdma_timer(timer, now, &mut self.rdma);
+            } else if self.touches.next_timer() == Some(due) {
+                self.touches.send(&mut self.pool);
             }
             self.settle();
             has_fired = true;

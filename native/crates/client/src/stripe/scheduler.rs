@@ -1,44 +1,22 @@
 //! The stripe scheduler: decides which chunks striped reads request, within a shared hedging
 //! budget.
-//!
-//! A read marks the chunks that it fetches as recently used. The block's other chunks, mostly
-//! parity, would therefore be evicted first. To prevent that, the client *touches* them: it asks
-//! their nodes to mark them as used too.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use holdfast_wire::{BlockId, EXISTS_TOUCHES, KeyStatus};
-
-use super::DecodeBatch;
+use super::{DecodeBatch, Stripes};
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
 use crate::ops::operation::{OperationKind, Running};
-use crate::ops::request::{Request, RequestKind};
 use crate::ops::routing::Batches;
 
 /// The share of the bytes read that may be spent on hedging against slow but responsive nodes.
 const HEDGE_SHARE: f64 = 0.05;
 const HEDGE_BUDGET_BYTES_MAX: f64 = (64u64 << 20) as f64;
-/// The number of block ids that are collected for a node before a touch request is sent.
-const TOUCH_KEYS: usize = 256;
-/// A batch with fewer keys is sent once it is this old, when the next read finishes.
-const TOUCH_AFTER: Duration = Duration::from_millis(100);
-
-/// A pending touch request to one node. It lists blocks that were read from other nodes, so that
-/// this node marks its own chunks of them as recently used.
-struct Touches {
-    node: u64,
-    space: u32,
-    ids: Vec<BlockId>,
-    since: Instant,
-}
 
 #[derive(Default)]
 pub(crate) struct StripeScheduler {
     /// The bytes that reads may request beyond what they need.
     hedge_budget_bytes: f64,
-    touches: Vec<Touches>,
     hedged_chunks: u64,
     decoded_stripes: u64,
     mixed_stripes: u64,
@@ -113,48 +91,13 @@ impl StripeScheduler {
         }
     }
 
-    /// Adds a finished striped get to the hedging budget, and touches the chunks that it skipped.
-    pub(crate) fn on_finished(&mut self, running: &Running, pool: &mut ConnectionPool) {
-        let (Some(stripes), OperationKind::Get) = (&running.stripes, running.kind) else {
+    /// Adds a finished striped get to the hedging budget.
+    pub(crate) fn on_finished(&mut self, running: &Running) {
+        if running.stripes.is_none() || running.kind != OperationKind::Get {
             return;
-        };
+        }
         let earned = (running.served_keys() * running.block_bytes as u64) as f64 * HEDGE_SHARE;
         self.hedge_budget_bytes = (self.hedge_budget_bytes + earned).min(HEDGE_BUDGET_BYTES_MAX);
-        let (owners, now) = (
-            stripes.scheme.shards().min(running.map.width),
-            Instant::now(),
-        );
-        for (key, id) in running.ids.iter().enumerate() {
-            if running.statuses[key] != KeyStatus::Hit {
-                continue;
-            }
-            for slot in (0..owners).filter(|slot| !stripes.keys[key].is_asked(*slot)) {
-                let candidate = running.map.candidate(id, owners, slot).flatten();
-                if let Some(node) = candidate.filter(|node| pool.usable(*node)) {
-                    self.touch(node, running.space, *id, now);
-                }
-            }
-        }
-        let is_due = |it: &mut Touches| it.ids.len() >= TOUCH_KEYS || now - it.since >= TOUCH_AFTER;
-        for touches in self.touches.extract_if(.., is_due) {
-            for ids in touches.ids.chunks(KEYS_PER_REQUEST_MAX as usize) {
-                let mut request = Request::own(RequestKind::Touch, touches.space, running.deadline);
-                (request.ids, request.argument) = (ids.to_vec(), EXISTS_TOUCHES);
-                pool.submit_own(touches.node, request);
-            }
-        }
-    }
-
-    fn touch(&mut self, node: u64, space: u32, id: BlockId, since: Instant) {
-        match (self.touches.iter_mut()).find(|it| it.node == node && it.space == space) {
-            Some(touches) => touches.ids.push(id),
-            None => self.touches.push(Touches {
-                node,
-                space,
-                ids: vec![id],
-                since,
-            }),
-        }
     }
 
     pub(crate) fn stats(&self) -> [(&'static str, u64); 3] {
@@ -163,5 +106,12 @@ impl StripeScheduler {
             ("stripes_computed", self.decoded_stripes),
             ("stripes_mixed", self.mixed_stripes),
         ]
+    }
+}
+
+impl Stripes {
+    /// Whether a read has asked this candidate for its chunk of a key.
+    pub(crate) fn is_asked(&self, key: usize, ordinal: usize) -> bool {
+        self.keys[key].is_asked(ordinal)
     }
 }

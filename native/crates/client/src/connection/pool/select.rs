@@ -105,6 +105,14 @@ impl ConnectionPool {
         }
     }
 
+    /// Works like [`ConnectionPool::submit_own`], but opens a connection if the node has none.
+    pub(crate) fn submit_connecting(&mut self, node: u64, request: Request) {
+        let first = self.connections_to(node).next().map(|(number, _)| number);
+        if let Some(number) = first.or_else(|| self.choose(node, false, Instant::now())) {
+            self.enqueue(number, request);
+        }
+    }
+
     fn enqueue(&mut self, number: u64, request: Request) {
         if let Some(connection) = self.connections.get_mut(&number) {
             connection.submit(request);
