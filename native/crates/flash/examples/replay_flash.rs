@@ -2,7 +2,7 @@
 //! comparison, it also replays the trace through a memory engine of the same size.
 //!
 //! `cargo run --release -p holdfast-flash --example replay_flash --
-//! TRACE [PERCENT [IDLE_PERCENT ...]]`
+//! TRACE [PERCENT [KEPT_PERCENT ...]]`
 
 use std::collections::HashSet;
 use std::error::Error;
@@ -15,13 +15,13 @@ use holdfast_flash::measure::replay_flash;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = env::args().skip(1);
-    let usage = "usage: replay_flash TRACE [PERCENT [IDLE_PERCENT ...]]";
+    let usage = "usage: replay_flash TRACE [PERCENT [KEPT_PERCENT ...]]";
     let path = arguments.next().ok_or(usage)?;
     let percent: f64 = arguments.next().map_or(Ok(20.0), |text| text.parse())?;
     let mut rules = Vec::new();
     for argument in arguments {
-        let idle_percent = argument.parse()?;
-        rules.push(ReclaimConfig { idle_percent });
+        let kept_percent = argument.parse()?;
+        rules.push(ReclaimConfig { kept_percent });
     }
     if rules.is_empty() {
         rules.push(ReclaimConfig::default());
@@ -37,12 +37,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         "engine {:.4}",
         engine.hits as f64 / engine.references as f64
     );
-    println!("idle   hits  / engine  written / admitted   / put  blocks at most  reclaimed");
+    println!("kept   hits  / engine  written / admitted   / put  blocks at most  reclaimed");
     for rule in rules {
         let flash = replay_flash(requests.iter().copied(), capacity, rule.clone())?;
         println!(
             "{:4} {:.4}    {:.4}              {:.4}  {:.4}  {:14}  {:9}",
-            rule.idle_percent,
+            rule.kept_percent,
             flash.hits as f64 / flash.references as f64,
             flash.hits as f64 / engine.hits as f64,
             flash.written_per_admitted(),

@@ -74,12 +74,11 @@ pub struct AdmissionConfig {
     pub ghost_ids: u32,
 }
 
-/// The rule for which cache blocks are kept when their segment is reclaimed. A residence time is
-/// the time that it takes to write all cache segments once.
+/// The rule for which cache blocks are kept when their segment is reclaimed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReclaimConfig {
-    /// How recently a block must have been used, in percent of a residence time (0 to 400).
-    pub idle_percent: u32,
+    /// The most recently used blocks that fill this share of the cache segments are kept (0 to 100).
+    pub kept_percent: u32,
 }
 
 impl Default for AdmissionConfig {
@@ -94,7 +93,7 @@ impl Default for AdmissionConfig {
 
 impl Default for ReclaimConfig {
     fn default() -> Self {
-        Self { idle_percent: 80 }
+        Self { kept_percent: 78 }
     }
 }
 
@@ -195,10 +194,10 @@ impl FlashConfig {
                 1 << 28,
             ),
             (
-                "reclaim.idle_percent",
-                self.reclaim.idle_percent.into(),
+                "reclaim.kept_percent",
+                self.reclaim.kept_percent.into(),
                 0,
-                400,
+                100,
             ),
         ];
         ranges.into_iter().try_for_each(check_range)?;

@@ -95,6 +95,9 @@ impl Log {
     }
 
     fn start(&mut self, state: &mut State, segment: u32) {
+        if state.segments.get(segment).kind == SegmentKind::Cache {
+            state.rank_cache_blocks();
+        }
         let entries = state.segments.take_entries(segment);
         let earned = u64::from(state.segments.get(segment).payload_pages) * MOVED_PERCENT_MAX / 100;
         let saved_max = u64::from(self.geometry.segment_pages()) * MOVES_SAVED_SEGMENTS;

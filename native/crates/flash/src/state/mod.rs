@@ -27,7 +27,7 @@ use holdfast_wire::RecordKey;
 use crate::FlashConfig;
 use crate::admission::Admission;
 use crate::encryption::Encryption;
-use crate::index::{Index, Record, UseTime};
+use crate::index::{Index, Rank, Record, UseTime};
 use crate::layout::{Geometry, PAGE_BYTES, SegmentKind, StoreId};
 use crate::stats::{Counters, FlashStats, KindStats};
 use crate::types::{ReadDone, ReadInto};
@@ -111,6 +111,8 @@ pub(crate) struct State {
     /// The reuse clock, which measures in ticks how long blocks are idle. It advances as cache
     /// segments are written.
     clock: f64,
+    /// The current reclaim drops the cache blocks up to this rank, if there is one.
+    dropped_rank: Option<Rank>,
 }
 
 /// Returns a kind's index in the arrays that have one element per kind.
@@ -158,6 +160,7 @@ impl State {
             now,
             replayed_birth: 0,
             clock: 0.0,
+            dropped_rank: None,
             config: config.clone(),
         })
     }

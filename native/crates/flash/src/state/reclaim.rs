@@ -4,11 +4,14 @@ use super::{State, TICKS_PER_RESIDENCE};
 use crate::index::Record;
 use crate::layout::{Entry, FLAG_DEEPEST, FLAG_REINSERTED, SegmentKind};
 
-/// A block that is idle for this many ticks is always evicted. Reclaim visits each block at least
-/// every `TICKS_PER_RESIDENCE` ticks, so it does that before the idle time wraps around at 64.
+/// A priority keeps no block that is idle for this many ticks. Reclaim visits each block at least
+/// every `TICKS_PER_RESIDENCE` ticks, so it sees that before the idle time wraps around at 64.
 const IDLE_TICKS_MAX: f64 = 40.0;
-/// Each step of priority keeps a block for this fraction of a residence time longer.
-const PRIORITY_RESIDENCE: f64 = 0.5;
+/// A priority keeps an idle block for so many residence times, and the second number more for each
+/// of its steps. A residence time is the time that it takes to write all cache segments once.
+const PRIORITY_RESIDENCES: (f64, f64) = (0.8, 0.5);
+/// The number of slots from which a reclaim estimates the order of last use, at least.
+const SAMPLED_SLOTS: u32 = 2048;
 
 /// The fate of a record whose segment is reclaimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +53,7 @@ impl State {
             let space = self.index.spaces_mut().get_mut(record.place.space());
             space.reuse.ended(deepest, record.place.is_reused());
         }
-        if durable || (may_move && self.is_wanted(&record)) {
+        if durable || (may_move && self.is_wanted(slot, &record)) {
             return Fate::Move(slot);
         }
         self.counters.evicted += 1;
@@ -110,14 +113,41 @@ impl State {
         }
     }
 
+    /// Finds the rank above which the cache blocks fill `kept_percent` of their segments, before one
+    /// of those is reclaimed. Flash thus keeps all that an exact LRU of that size would keep.
+    pub(crate) fn rank_cache_blocks(&mut self) {
+        let slots = self.index.slots_used();
+        let step = (slots / SAMPLED_SLOTS).max(1);
+        let sampled = |slot| {
+            let record = self.index.record(slot);
+            let is_cached = record.place.space() != 0
+                && record.place.page().is_some()
+                && self.index.space_of(record).kind == SegmentKind::Cache
+                && !self.is_over(record);
+            is_cached.then(|| (self.index.uses.rank(slot), self.pages_of_record(record)))
+        };
+        let mut sample: Vec<_> = (0..slots)
+            .step_by(step as usize)
+            .filter_map(sampled)
+            .collect();
+        sample.sort_unstable();
+        let kept_percent = u64::from(self.config.reclaim.kept_percent);
+        let kept_pages = self.segments.cache_payload_pages() * kept_percent / 100;
+        let mut pages = 0;
+        self.dropped_rank = sample.into_iter().rev().find_map(|(rank, own_pages)| {
+            pages += u64::from(own_pages) * u64::from(step);
+            (pages > kept_pages).then_some(rank)
+        });
+    }
+
     /// Returns whether a cache block was used recently enough to be kept, given its priority.
-    fn is_wanted(&self, record: &Record) -> bool {
+    fn is_wanted(&self, slot: Slot, record: &Record) -> bool {
         let priority = f64::from(self.index.space_of(record).priority);
-        let residences =
-            f64::from(self.config.reclaim.idle_percent) / 100.0 + PRIORITY_RESIDENCE * priority;
+        let residences = PRIORITY_RESIDENCES.0 + PRIORITY_RESIDENCES.1 * priority;
         let ticks = (residences * TICKS_PER_RESIDENCE)
             .round()
             .min(IDLE_TICKS_MAX);
-        f64::from(record.place.idle_ticks(self.tick())) < ticks
+        Some(self.index.uses.rank(slot)) > self.dropped_rank
+            || (priority > 0.0 && f64::from(record.place.idle_ticks(self.tick())) < ticks)
     }
 }

@@ -149,6 +149,16 @@ impl FlashSegments {
         self.in_use[of_kind(kind)]
     }
 
+    /// Returns the pages of all blocks that were written to the present cache segments.
+    pub(crate) fn cache_payload_pages(&self) -> u64 {
+        use SegmentState::{Free, Retired, Wiping};
+        let all = self.iter().map(|(_, segment)| segment);
+        let cache = all.filter(|it| {
+            it.kind == SegmentKind::Cache && !matches!(it.state, Free | Wiping | Retired)
+        });
+        cache.map(|it| u64::from(it.payload_pages)).sum()
+    }
+
     pub(crate) fn live_pages(&self, kind: SegmentKind) -> u64 {
         self.live_pages[of_kind(kind)]
     }
