@@ -28,7 +28,7 @@ from bench import (
     tls,
 )
 from bench.bed import MIB
-from bench.eviction import curve_error, hit_rate_error, hit_rates, usable_hits
+from bench.eviction import agent_hits, curve_error, hit_rate_error, hit_rates, usable_hits
 from bench.figure import Figure
 from bench.pairs import PAIRS
 from bench.report import machine, print_table, write_json
@@ -57,6 +57,7 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "node-loss": node_loss.measure,
         "index": lambda: index_size.measure(10_000_000 // share),
         "eviction": lambda: hit_rates.measure(plots),
+        "agents": agent_hits.measure,
         "prefixes": usable_hits.measure,
         "curve": curve_error.measure,
         "hit-rate": hit_rate_error.measure,

@@ -19,7 +19,7 @@ from bench.figure import Bound, Figure
 # Block lists of Mooncake's published conversation trace, whole; `TRACE=path` takes another.
 BLOCKS = Path(__file__).parent / "conversation_blocks.jsonl.xz"
 PERCENTS = (5, 10, 20, 50)
-BOUNDS: dict[float, Bound] = {10: Bound(1.04, 1.12), 20: Bound(0.98, 1.0), 50: Bound(0.995, 1.005)}
+BOUNDS: dict[float, Bound] = {10: Bound(0.98, 1.0), 20: Bound(0.98, 1.0), 50: Bound(0.995, 1.0)}
 # The engine seeds its hashes at random, so its hits differ a little from run to run.
 RUNS = 5
 

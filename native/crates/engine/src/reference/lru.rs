@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, HashMap};
 
-/// Returns the number of hits that the least-recently-used policy achieves on a trace.
+/// Returns the number of hits that the least-recently-used policy achieves on a trace. Of one
+/// request, it evicts the end first.
 #[must_use]
 pub fn lru_hits<'a>(requests: impl IntoIterator<Item = &'a [u64]>, capacity_blocks: u64) -> u64 {
     let mut touched: HashMap<u64, u64> = HashMap::new();
@@ -9,7 +10,7 @@ pub fn lru_hits<'a>(requests: impl IntoIterator<Item = &'a [u64]>, capacity_bloc
     for request in requests {
         let stored = |block: &&u64| touched.contains_key(block);
         hits += request.iter().take_while(stored).count() as u64;
-        for &block in request {
+        for &block in request.iter().rev() {
             clock += 1;
             if let Some(before) = touched.insert(block, clock) {
                 order.remove(&before);
