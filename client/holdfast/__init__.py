@@ -39,6 +39,7 @@ _EXPORTS = {
     "._kv.pending": "Pending",
     "._kv.results": "BlockStat DeleteResult ExistsResult GetResult KeyResults PinResult "
     "PutResult StatResult Status",
+    "._kv.retentions": "Retention",
     "._kv.space": "Space",
     "._limits": "Limits Timeouts",
     "._memory.region": "Region",
@@ -120,6 +121,7 @@ if TYPE_CHECKING:
         StatResult,
         Status,
     )
+    from holdfast._kv.retentions import Retention
     from holdfast._kv.space import Space
     from holdfast._limits import Limits, Timeouts
     from holdfast._memory.region import Region
@@ -296,6 +298,7 @@ __all__ = [
     "Record",
     "Reencoding",
     "Region",
+    "Retention",
     "Role",
     "Roles",
     "Segments",

@@ -41,6 +41,7 @@ from holdfast_datanode.workers import (
     ReleaseWorker,
     RepairBudgets,
     RepairWorker,
+    RetentionWorker,
     ScrubWorker,
 )
 from holdfast_datanode.workers.flash_mark import FlashMarkWorker
@@ -344,6 +345,7 @@ class DataNode:
             repair,
             ReleaseWorker(node, view, pace.release_after_ms, store=store),
             ExpireWorker(node, pace.expire_interval_ms),
+            RetentionWorker(node.retentions, directory.retentions_file, self._master_keys),
             scrub,
         ]
         if self._config.flash.path is not None:

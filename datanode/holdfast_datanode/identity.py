@@ -69,6 +69,8 @@ class DataDirectory:
         """The file with the newest metadata log position that this node has received."""
         self.scrubbed_file = path / "scrubbed"
         """An empty file whose modification time is that of the last complete scrub."""
+        self.retentions_file = path / "retentions"
+        """The file that lists which blocks are retained, for whom and for how long."""
         self._lock = -1
 
     def __enter__(self) -> Self:

@@ -26,18 +26,20 @@ class Call(Generic[R]):
     result_of: Callable[..., R]
     observe: Callable[[Mapping[str, int]], None]
     """Called with the counts of the reasons why keys were not served."""
+    name: bytes | None = None
+    """The name of a retention's holder."""
 
     def start(self, notify: bool) -> Operation:
         """Starts the call. With `notify`, its completion signals the event descriptor."""
         try:
-            return self.native.start(*self.arguments, notify)
+            return self.native.start(*self.arguments, notify, self.name)
         except NativeError as error:
             raise translated(error) from error
 
     def run(self) -> R:
         """Runs the call and waits for it. An interrupt cancels the call before it is raised."""
         try:
-            outcome = self.native.run(*self.arguments)
+            outcome = self.native.run(*self.arguments, self.name)
         except NativeError as error:
             raise translated(error) from error
         return self._read(outcome)

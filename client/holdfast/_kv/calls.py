@@ -19,6 +19,7 @@ from holdfast._kv.results import (
     PutResult,
     StatResult,
 )
+from holdfast._kv.retentions import Page, holder_name, page_of
 from holdfast._memory.device_arrays import is_device_array
 from holdfast._memory.segments import BlockMemory, DeviceSegments, Segments
 from holdfast._meta.space_binding import SpaceBinding
@@ -31,6 +32,7 @@ from holdfast_native import Segments as NativeSegments
 R = TypeVar("R")
 _UINT32_MAX = 2**32 - 1
 _RETAIN_MS_MAX = 3_600_000
+_LISTS, _RELEASES = 0, 1
 _TOUCHES, _PREFETCHES, _MATCHES, _PROMPT = 1, 2, 3, 4
 """The lookup modes of the block protocol. They differ in their side effects on the data node."""
 
@@ -98,7 +100,7 @@ class SpaceCalls:
         return call
 
     def pin(self, keys: Keys, seconds: float, deadline: float | None) -> Call[PinResult]:
-        return self._pin_call(keys, _milliseconds("seconds", seconds), 0, deadline)
+        return self._pin_call(keys, _milliseconds("seconds", seconds), None, deadline)
 
     def retain(
         self, keys: Keys, seconds: float, holder: str, deadline: float | None
@@ -106,10 +108,16 @@ class SpaceCalls:
         duration_ms = max(1, checked_ms("seconds", seconds, _RETAIN_MS_MAX))
         if not seconds:
             raise InvalidArgument("seconds is 0, it must be above 0: `release` ends a retention")
-        return self._pin_call(keys, duration_ms, _holder_number(holder), deadline)
+        return self._pin_call(keys, duration_ms, holder_name(holder), deadline)
 
     def release(self, keys: Keys, holder: str, deadline: float | None) -> Call[PinResult]:
-        return self._pin_call(keys, 0, _holder_number(holder), deadline)
+        return self._pin_call(keys, 0, holder_name(holder), deadline)
+
+    def retentions(self, first: bytes, deadline: float | None) -> Call[Page]:
+        return self._retentions_call(_LISTS, first, deadline)
+
+    def release_all(self, holder: str, deadline: float | None) -> Call[Page]:
+        return self._retentions_call(_RELEASES, holder_name(holder), deadline)
 
     def delete(self, keys: Keys, deadline: float | None) -> Call[DeleteResult]:
         ready = self._prepared(keys)
@@ -132,12 +140,17 @@ class SpaceCalls:
         return self._call(kind, ready, None, argument, deadline_ms, result_of)
 
     def _pin_call(
-        self, keys: Keys, duration_ms: int, holder: int, deadline: float | None
+        self, keys: Keys, duration_ms: int, name: bytes | None, deadline: float | None
     ) -> Call[PinResult]:
         ready = self._prepared(keys)
         deadline_ms = _deadline_ms(deadline, self._put_ms)
-        argument = holder << 32 | duration_ms
-        return self._call(OperationKind.PIN, ready, None, argument, deadline_ms, PinResult)
+        argument = duration_ms if name is None else _holder_number(name) << 32 | duration_ms
+        return self._call(OperationKind.PIN, ready, None, argument, deadline_ms, PinResult, name)
+
+    def _retentions_call(self, action: int, name: bytes, deadline: float | None) -> Call[Page]:
+        no_keys, deadline_ms = self._prepared(()), _deadline_ms(deadline, self._put_ms)
+        kind = OperationKind.RETENTIONS
+        return self._call(kind, no_keys, None, action, deadline_ms, page_of, name)
 
     def _call(
         self,
@@ -147,9 +160,10 @@ class SpaceCalls:
         argument: int,
         deadline_ms: int,
         result_of: Callable[..., R],
+        name: bytes | None = None,
     ) -> Call[R]:
         arguments = (kind, self._number, keys, segments, argument, deadline_ms)
-        return Call(self._native, arguments, result_of, self._observe)
+        return Call(self._native, arguments, result_of, self._observe, name)
 
     def _on_arrays(self, call: Call[R], segments: DeviceSegments) -> Call[R] | None:
         """Wraps `call` for device arrays, or returns None for memory of `Region.on_device`."""
@@ -206,11 +220,9 @@ def _milliseconds(what: str, seconds: float) -> int:
     return max(1, int(seconds * 1000))
 
 
-def _holder_number(holder: str) -> int:
-    """Hashes the `holder` of `retain` to a 32-bit id. It is never 0, which means a plain pin."""
-    if not isinstance(holder, str):
-        raise InvalidArgument(f"holder is a {type(holder).__name__}, it must be a str")
-    digest = hashlib.blake2s(holder.encode(errors="surrogatepass"), digest_size=4).digest()
+def _holder_number(name: bytes) -> int:
+    """Hashes a holder's name for the nodes that know no names. 0 would mean a plain pin."""
+    digest = hashlib.blake2s(name, digest_size=4).digest()
     return int.from_bytes(digest, "little") or 1
 
 

@@ -42,7 +42,8 @@ class Status(IntEnum):
     """The call was cancelled before this key was done."""
     FULL = 12
     """The put failed because durable storage is full. Retrying does not help until blocks are
-    deleted or nodes are added. `Cluster.node_errors` has the details."""
+    deleted or nodes are added. `Cluster.node_errors` has the details. For `Space.retain`, the
+    holder's blocks exceed the tenant's limit on retained memory."""
 
 
 _HIT = bytes([Status.HIT])
@@ -214,6 +215,11 @@ class PinResult(KeyResults):
     def pinned(self) -> int:
         """The number of blocks that were pinned."""
         return self.count_of(Status.HIT)
+
+    @property
+    def full(self) -> int:
+        """The number of blocks that were not retained because of the tenant's limit."""
+        return self.count_of(Status.FULL)
 
     @property
     def mask(self) -> npt.NDArray[np.bool_]:

@@ -19,6 +19,7 @@ from holdfast._kv.results import (
     StatResult,
     all_hits,
 )
+from holdfast._kv.retentions import Retention, holder_name, joined, listed
 from holdfast._memory.device_arrays import is_device_array
 from holdfast._memory.region import Region
 from holdfast._memory.segments import BlockMemory, Segments
@@ -29,13 +30,13 @@ from holdfast._session import Session
 class Space:
     """An open space of blocks. `Cluster.space` creates it, and it is thread-safe.
 
-    Every call has three forms:
+    Every call that takes keys has three forms:
 
         result = space.get(keys, segments)            # blocking
         pending = space.futures.get(keys, segments)   # returns a Pending
         result = await space.aio.get(keys, segments)  # asyncio
 
-    Every call takes `keys` (see `Keys`) and a `deadline` in seconds, whose default comes from the
+    Such a call takes `keys` (see `Keys`) and a `deadline` in seconds, whose default comes from the
     cluster's `Timeouts`. A key that is missing or cannot be served has a status in the result and
     never raises.
 
@@ -310,18 +311,19 @@ class Space:
 
             space.retain(keys, 300, "session-17")
             ...
-            space.release(keys, "session-17")
+            space.release_all("session-17")
 
-        Blocks that are only on flash are read first. On each node a tenant may retain half of its
-        memory, and keys past that limit are misses. A retention can end early as a `pin` can, and
-        does not survive a restart of the node.
+        The call adds to what the holder retains already. Blocks that are only on flash are read
+        first. On each node a tenant may retain half of its memory. At that limit, the retentions
+        that have been idle longest end. If this holder's blocks alone exceed it, the further keys
+        get `Status.FULL` and the reason "retention_limit". A retention survives a restart of a
+        node, and can end early as a `pin` can.
 
         Args:
             keys: The keys to retain.
-            seconds: The duration, above 0 and up to 3,600. It replaces the holder's earlier
-                duration.
-            holder: Any text, such as a session id. A block stays while any holder retains it. A
-                block records up to 16 holders. Retentions by further holders can only expire.
+            seconds: The duration, above 0 and up to 3,600. A block that the holder retains for
+                longer keeps its time.
+            holder: Any text, such as a session id. A block stays while any holder retains it.
             deadline: Seconds after which the remaining keys time out.
         """
         return self._calls.retain(keys, seconds, holder, deadline).run()
@@ -335,6 +337,40 @@ class Space:
             deadline: Seconds after which the remaining keys time out.
         """
         return self._calls.release(keys, holder, deadline).run()
+
+    def release_all(self, holder: str, *, deadline: float | None = None) -> Retention | None:
+        """Ends a holder's whole retention in this space, whichever client has made it.
+
+        Args:
+            holder: The text that was given to `retain`.
+            deadline: Seconds to wait for the nodes.
+
+        Returns:
+            The retention that has ended, or None if the holder had none.
+
+        Raises:
+            PermissionDenied: The key may not write the space.
+            Unavailable: No data node responded.
+        """
+        page = self._calls.release_all(holder, deadline).run()
+        return joined(self._binding, page.parts.get(holder_name(holder), ()))
+
+    def retentions(self, *, deadline: float | None = None) -> list[Retention]:
+        """Returns what each holder retains in this space, in order of the holders.
+
+            for it in space.retentions():
+                print(it.holder, it.blocks, it.expires_in_s)
+
+        Args:
+            deadline: Seconds to wait for the nodes, for each page of up to 1,024 holders.
+
+        Raises:
+            PermissionDenied: The key may not read the space.
+            Unavailable: No data node responded.
+        """
+        return list(
+            listed(self._binding, lambda first: self._calls.retentions(first, deadline).run())
+        )
 
     def delete(self, keys: Keys, *, deadline: float | None = None) -> DeleteResult:
         """Deletes the blocks of `keys`, even if they are pinned."""

@@ -7,6 +7,7 @@ from holdfast_datanode.workers.rebalance import RebalanceWorker
 from holdfast_datanode.workers.rebuild import RebuildWorker
 from holdfast_datanode.workers.release import ReleaseWorker
 from holdfast_datanode.workers.repair import RepairBudgets, RepairWorker
+from holdfast_datanode.workers.retention import RetentionWorker
 from holdfast_datanode.workers.scrub import ScrubWorker
 
 __all__ = [
@@ -18,5 +19,6 @@ __all__ = [
     "ReleaseWorker",
     "RepairBudgets",
     "RepairWorker",
+    "RetentionWorker",
     "ScrubWorker",
 ]

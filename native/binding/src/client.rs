@@ -196,8 +196,10 @@ impl Client {
     /// Starts a batched call. The meaning of `argument` depends on `kind`:
     /// - put: the position of the first block in its prefix;
     /// - lookup: the lookup mode;
-    /// - pin: the duration in milliseconds, with the id of the pin's holder in the upper 32 bits.
+    /// - pin: the duration in milliseconds, with the id of the pin's holder in the upper 32 bits;
+    /// - retentions: 0 to list from `name` on, or 1 to release `name`.
     #[allow(clippy::too_many_arguments)]
+    #[pyo3(signature = (kind, space, keys, segments, argument, deadline_ms, notify, name = None))]
     fn start(
         &self,
         py: Python<'_>,
@@ -208,17 +210,21 @@ impl Client {
         argument: u64,
         deadline_ms: u64,
         notify: bool,
+        name: Option<&[u8]>,
     ) -> PyResult<Operation> {
         release_left_behind(py);
         let call = Call::new(kind, space, segments, argument, deadline_ms)?;
         let keys = HeldKeys::take(keys)?;
-        keys.detached(py, |keys| self.native.start(call.request(keys, notify)))
-            .map(Operation::of)
-            .map_err(raised)
+        keys.detached(py, |keys| {
+            self.native.start_named(call.request(keys, notify), name)
+        })
+        .map(Operation::of)
+        .map_err(raised)
     }
 
     /// Starts a call, waits until it completes, and returns its outcome.
     #[allow(clippy::too_many_arguments)]
+    #[pyo3(signature = (kind, space, keys, segments, argument, deadline_ms, name = None))]
     fn run<'py>(
         &self,
         py: Python<'py>,
@@ -228,13 +234,14 @@ impl Client {
         segments: Option<&Segments>,
         argument: u64,
         deadline_ms: u64,
+        name: Option<&[u8]>,
     ) -> PyResult<Bound<'py, PyTuple>> {
         release_left_behind(py);
         let call = Call::new(kind, space, segments, argument, deadline_ms)?;
         let keys = HeldKeys::take(keys)?;
         let operation = keys
             .detached(py, |keys| {
-                let operation = self.native.start(call.request(keys, false))?;
+                let operation = self.native.start_named(call.request(keys, false), name)?;
                 operation.wait(Instant::now() + SIGNAL_PERIOD)?;
                 Ok(operation)
             })
@@ -398,7 +405,9 @@ impl Call {
     fn request(self, keys: Keys<'_>, notify: bool) -> Request<'_> {
         let (first_position, argument) = match self.kind {
             OperationKind::Put => (self.argument as u32, 0),
-            OperationKind::Pin | OperationKind::Exists => (0, self.argument as u32),
+            OperationKind::Pin | OperationKind::Exists | OperationKind::Retentions => {
+                (0, self.argument as u32)
+            }
             _ => (0, 0),
         };
         Request {

@@ -24,6 +24,7 @@ mod rdma_ports;
 mod record_columns;
 mod records;
 mod region;
+mod retentions;
 mod row_cache;
 mod rows;
 mod segments;
@@ -92,6 +93,8 @@ mod _native {
     };
     #[pymodule_export]
     use crate::region::Region;
+    #[pymodule_export]
+    use crate::retentions::Retentions;
     #[pymodule_export]
     use crate::row_cache::RowCache;
     #[pymodule_export]

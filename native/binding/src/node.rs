@@ -20,6 +20,7 @@ use crate::durable_survey::{survey_request, use_ticket};
 use crate::errors::{NodeError, exactly, node_error, value_error};
 use crate::node_config::{engine_config, rdma_settings};
 use crate::node_stats::{DenialTuple, denial_tuple, stats_dict};
+use crate::retentions::Retentions;
 use crate::tls::{NodeCertificate, trusting};
 
 /// A space, for background work: (tenant, block_bytes, ttl_s, priority, owners, durable).
@@ -246,6 +247,11 @@ impl Node {
 
     fn forget_tenant(&self, tenant: u32) {
         self.0.forget_tenant(tenant);
+    }
+
+    #[getter]
+    fn retentions(this: Py<Self>) -> Retentions {
+        Retentions(this)
     }
 
     fn sweep(&self, py: Python<'_>) -> usize {

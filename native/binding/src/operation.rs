@@ -84,7 +84,8 @@ impl Operation {
     }
 
     /// Returns one `KeyStatus` per key, and a count of the unserved keys by reason. A stat call
-    /// also returns a `StatTuple` per key, whose node is 0 if the block is absent.
+    /// also returns a `StatTuple` per key, whose node is 0 if the block is absent. A call on
+    /// retentions also returns the bodies of the answers, if there are any.
     fn outcome<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
         let result = self.native.result().map_err(raised)?;
         let statuses = PyBytes::new_with(py, result.statuses.len(), |bytes| {
@@ -96,6 +97,9 @@ impl Operation {
         let reasons = PyDict::new(py);
         for (reason, count) in &result.reasons {
             reasons.set_item(reason, count)?;
+        }
+        if !result.bodies.is_empty() {
+            return (statuses, reasons, &result.bodies).into_pyobject(py);
         }
         if result.stats.is_empty() {
             return (statuses, reasons).into_pyobject(py);
@@ -124,13 +128,14 @@ fn facts_of(entry: &Option<(u64, StatEntry)>) -> StatTuple {
 #[pyclass(frozen, module = "holdfast_native")]
 pub struct OperationKind;
 
-const KINDS: [NativeKind; 6] = [
+const KINDS: [NativeKind; 7] = [
     NativeKind::Exists,
     NativeKind::Get,
     NativeKind::Put,
     NativeKind::Delete,
     NativeKind::Pin,
     NativeKind::Stat,
+    NativeKind::Retentions,
 ];
 
 #[pymethods]
@@ -147,6 +152,8 @@ impl OperationKind {
     const PIN: u8 = 4;
     #[classattr]
     const STAT: u8 = 5;
+    #[classattr]
+    const RETENTIONS: u8 = 6;
 }
 
 /// Converts an `OperationKind` constant into the native enum.

@@ -803,11 +803,13 @@ class Operation:
 _Outcome: TypeAlias = (
     tuple[bytes, dict[str, int]]
     | tuple[bytes, dict[str, int], list[tuple[int, int, int, int, int, bool, int]]]
+    | tuple[bytes, dict[str, int], list[bytes]]
 )
 """One `KeyStatus` per key, and the number of unserved keys by reason: 'absent', 'busy', 'refused',
 'unknown', 'corrupt', 'not_owner', 'timed_out', 'node_down', 'cancelled' or 'full'. 'copy_lost'
 counts keys that a put stored on too few nodes. A stat adds (node, crc, write_id, position_class,
-touches, pinned, age_ms) for each key, with node 0 if the block is absent."""
+touches, pinned, age_ms) for each key, with node 0 if the block is absent. A pin reports 'full' as
+'retention_limit'. A call on retentions has a status for each node, and adds their answers."""
 
 @final
 class OperationKind:
@@ -819,6 +821,7 @@ class OperationKind:
     DELETE: Final[int]
     PIN: Final[int]
     STAT: Final[int]
+    RETENTIONS: Final[int]
 
 @final
 class Client:
@@ -901,12 +904,14 @@ class Client:
         argument: int,
         deadline_ms: int,
         notify: bool,
+        name: bytes | None = None,
     ) -> Operation:
         """Starts a call of an `OperationKind`. Only gets and puts take `segments`.
 
         `argument` is the prefix position of a put's first block, the mode of a lookup, or a pin's
-        milliseconds (0 unpins) with its holder in the upper 32 bits. Raises ValueError for an
-        invalid kind, or for segments that are missing or not wanted."""
+        milliseconds (0 unpins) with its holder in the upper 32 bits. `name` is that holder's name.
+        A call on retentions lists from `name` on, or releases `name` if `argument` is 1. Raises
+        ValueError for an invalid kind, or for segments that are missing or not wanted."""
     def run(
         self,
         kind: int,
@@ -915,6 +920,7 @@ class Client:
         segments: Segments | None,
         argument: int,
         deadline_ms: int,
+        name: bytes | None = None,
     ) -> _Outcome:
         """Starts a call, waits until it completes, and returns its outcome."""
     def delete_blocks(
@@ -1157,6 +1163,22 @@ class NodeCertificate:
 class NodeError(NativeError):
     """A data node could not do what was asked; the message says why and what to do."""
 
+_SavedRetention: TypeAlias = tuple[int, int, bytes, int, int, bytes]
+"""(tenant, space, name, idle_ms, released_ms, blocks): see docs/reference/formats.md."""
+
+@final
+class Retentions:
+    """The upkeep of a data node's retentions."""
+
+    def sweep(self) -> int:
+        """Drops those that have ended. Returns a number that grows with each retain and release."""
+    def save(self) -> list[_SavedRetention]:
+        """Returns all retentions, with times relative to now."""
+    def restore(self, saved: Sequence[_SavedRetention], age_ms: int) -> None:
+        """Takes back what `save` returned `age_ms` ago. `pin_restored` pins the blocks."""
+    def pin_restored(self) -> bool:
+        """Pins some restored blocks that the node has by now. Returns whether more can be read."""
+
 @final
 class Node:
     """A data node's native half: chunk engine and block-protocol server in threads of its own.
@@ -1255,6 +1277,8 @@ class Node:
     def scrub(self, cursor: int, bytes_max: int) -> tuple[int, int, int, int]:
         """Reads about `bytes_max` bytes of blocks from `cursor` (0 to begin) and drops those that do
         not match their checksum: (next cursor, 0 at the end; blocks; bytes; dropped)."""
+    @property
+    def retentions(self) -> Retentions: ...
     def sweep(self) -> int:
         """Drops some expired blocks; returns how many. Bounded work."""
     def pull(

@@ -43,6 +43,14 @@ def test_a_lease_covers_stored_later_and_generated_pages_until_it_is_released(ba
     wait_for("the release", lambda: not advice.retained("agent"), WAIT_S)
 
 
+def test_a_short_request_does_not_drop_the_later_pages_of_a_long_one(backend, advice):
+    write(backend, [], KEYS[:1])
+    backend.follow_hints(hints("retain", lease_id="agent"), KEYS[:1], KEYS[1:])
+    backend.follow_hints(hints("retain", lease_id="agent"), [], page_keys(1, "short"))
+    write(backend, KEYS[:1], KEYS[1:])
+    wait_for("the retention", lambda: set(advice.retained("agent")) == set(raw(KEYS)), WAIT_S)
+
+
 def test_a_lookup_prefetches_what_each_pool_will_load(backend, advice):
     backend.add_pool("swa", POOL, lambda slots: slots)
     write(backend, [], KEYS)

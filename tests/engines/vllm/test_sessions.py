@@ -50,7 +50,7 @@ def test_a_session_survives_a_flood_in_all_groups_ranks_and_parts(one_node, monk
         assert engine.run("kept again", prompt(8)) == 8 * HASH_TOKENS
 
 
-def test_a_later_turn_replaces_the_retention_and_covers_generated_tokens(engine, advice):
+def test_a_later_turn_adds_to_the_retention_and_covers_generated_tokens(engine, advice):
     engine.run("first", prompt(4), session_id="agent")
     engine.until(lambda: advice.retained("agent") == dict.fromkeys(hashes(prompt(4)), 300))
     parameters = {**SESSION, "kv_hints": hints("retain", ttl_s=900)}
@@ -60,8 +60,13 @@ def test_a_later_turn_replaces_the_retention_and_covers_generated_tokens(engine,
     request.tokens += prompt(2, seed=2)
     engine.compute(request)
     engine.finish(request)
-    engine.until(lambda: advice.retained("agent") == dict.fromkeys(request.block_hashes, 900))
-    assert len(advice.retained("agent")) == 5
+    expected = dict.fromkeys(hashes(prompt(4)), 300) | dict.fromkeys(request.block_hashes, 900)
+    engine.until(lambda: advice.retained("agent") == expected)
+    engine.run("short", prompt(1), session_id="agent")
+    engine.until(lambda: engine.counters.total("retain_blocks_good") == 4 + 5 + 1)
+    (retention,) = engine.scheduler.spaces.handles()[0][0]._space.retentions()
+    assert (retention.holder, retention.blocks) == ("agent", 7)
+    assert retention.expires_in_s > 300
     engine.run("last", prompt(0), session_id="agent", kv_hints=hints("release"))
     engine.until(lambda: not advice.retained("agent"))
 
@@ -80,13 +85,14 @@ def test_retention_waits_for_another_request_that_saves_the_same_blocks(engine, 
     engine.until(lambda: list(advice.retained("agent")) == hashes(prompt(4)))
 
 
-def test_another_engine_releases_the_blocks_of_its_own_prompt(reach, request, engine, advice):
+def test_another_engine_releases_a_session_by_its_id_alone(reach, request, engine, advice):
     engine.run("first", prompt(4), session_id="agent")
     engine.until(lambda: len(advice.retained("agent")) == 4)
     with StandInEngine(reach, request.node.name) as other:
         other.until_open()
-        other.run("last", prompt(5), session_id="agent", kv_hints=hints("release"))
-        other.until(lambda: not advice.retained("agent"))
+        other.run("last", prompt(1, seed=9), session_id="agent", kv_hints=hints("release"))
+        other.until(lambda: other.counters.total("release_blocks_good") == 4)
+    assert not advice.retained("agent")
 
 
 @pytest.mark.parametrize(

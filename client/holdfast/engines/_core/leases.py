@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -10,18 +12,13 @@ from typing import Generic, TypeVar
 
 from holdfast import Keys
 from holdfast.engines._core.connection import Connection
-from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines._core.space_handle import SpaceHandle
-from holdfast_kvstore.runtime.lru import LruCache
 
 Group = TypeVar("Group", bound=Hashable)
 Key = TypeVar("Key", bound=Hashable)
-KEYS_MAX = 1 << 19
-"""The most keys remembered for all KV leases. A forgotten lease still expires on the nodes."""
-_LEASE_KEYS_MIN = 16
-"""Each lease counts as at least this many keys, to account for the memory of its id."""
 ORDERS_MAX = 1_024
 _ROUND_KEYS = 512
+_LOG_EVERY_S = 60.0
 
 
 class KvLeases(Generic[Group, Key]):
@@ -32,25 +29,25 @@ class KvLeases(Generic[Group, Key]):
         self,
         connection: Connection,
         locate: Callable[[Group, Sequence[Key]], Iterable[tuple[SpaceHandle, Keys]]],
+        handles: Callable[[], Iterable[SpaceHandle]],
     ) -> None:
-        """`locate` returns the spaces that hold a group's blocks, and their keys in each."""
+        """`locate` returns the spaces that hold a group's blocks, and their keys in each. `handles`
+        returns all of the engine's spaces."""
         self._connection = connection
         self._locate = locate
-        self._retained: LruCache[str, dict[Group, list[Key]]] = LruCache(KEYS_MAX)
+        self._handles = handles
+        self._quiet_until = -math.inf
         self._room = BoundedSemaphore(ORDERS_MAX)
         self._thread = ThreadPoolExecutor(1, "holdfast-leases")
         self._closed = False
 
-    def replace(self, lease: str, seconds: float, blocks: Mapping[Group, Sequence[Key]]) -> None:
-        """Retains `blocks`, which are in prefix order, and releases the lease's other blocks.
-
-        With 0 seconds it releases `blocks` as well, since another engine may have retained them.
-        """
-        self._order(partial(self._replace, lease, seconds, blocks))
-
-    def extend(self, lease: str, seconds: float, blocks: Mapping[Group, Sequence[Key]]) -> None:
-        """Retains `blocks` in addition to those that the lease has."""
-        self._order(partial(self._retain, lease, seconds, blocks))
+    def retain(self, lease: str, seconds: float, blocks: Mapping[Group, Sequence[Key]]) -> None:
+        """Adds `blocks`, which are in prefix order, to a lease. With 0 seconds, it releases the
+        whole lease instead. The nodes keep the leases, so any engine can do either."""
+        if seconds:
+            self._order(partial(self._retain, lease, seconds, blocks))
+        else:
+            self._order(partial(self._release, lease))
 
     def close(self) -> None:
         """Drops the queued requests. Retained blocks stay retained until their lease expires."""
@@ -71,40 +68,33 @@ class KvLeases(Generic[Group, Key]):
         finally:
             self._room.release()
 
-    def _replace(self, lease: str, seconds: float, blocks: Mapping[Group, Sequence[Key]]) -> None:
-        former = self._retained.pop(lease) or {}
-        ended = {group: [] if seconds else list(keys) for group, keys in blocks.items()}
-        for group, keys in former.items():
-            present = set(blocks.get(group, ()))
-            ended.setdefault(group, []).extend(key for key in keys if key not in present)
-        # Release first, to free some of the tenant's limit on retained memory.
-        self._call(ended, lambda handle, keys: handle.release(keys, lease))
-        if seconds:
-            self._retain(lease, seconds, blocks)
+    def _release(self, lease: str) -> None:
+        for handle in self._handles():
+            handle.release_all(lease)
 
     def _retain(self, lease: str, seconds: float, blocks: Mapping[Group, Sequence[Key]]) -> None:
-        known = self._retained.peek(lease) or {}
-        for group, keys in blocks.items():
-            known[group] = list(dict.fromkeys((*known.get(group, ()), *keys)))
-        self._retained.put(lease, known, max(_LEASE_KEYS_MIN, sum(map(len, known.values()))))
-        self._call(blocks, lambda handle, keys: handle.retain(keys, seconds, lease))
-
-    def _call(
-        self,
-        blocks: Mapping[Group, Sequence[Key]],
-        start: Callable[[SpaceHandle, Keys], PendingCall],
-    ) -> None:
-        """Calls `start` in rounds, each of which takes the next range of keys to all spaces. If the
-        tenant reaches its limit, it has then retained a usable prefix of every KV shard, instead of
-        one whole shard and nothing of the others."""
+        """Works in rounds, each of which takes the next range of keys to all spaces. If the tenant
+        reaches its limit, it has then retained a usable prefix of every KV shard, instead of one
+        whole shard and nothing of the others."""
         rounds = -(-max(map(len, blocks.values()), default=0) // _ROUND_KEYS)
         for turn in range(rounds):
             calls = [
-                start(handle, names)
+                handle.retain(names, seconds, lease)
                 for group, keys in blocks.items()
                 if (some := keys[len(keys) * turn // rounds : len(keys) * (turn + 1) // rounds])
                 for handle, names in self._locate(group, some)
             ]
-            outcomes = [call.outcome() for call in calls]
-            if any("timed_out" in outcome.reasons for outcome in outcomes):
+            reasons = {reason for call in calls for reason in call.outcome().reasons}
+            if "retention_limit" in reasons:
+                self._report_limit()
+            if "timed_out" in reasons:
                 return
+
+    def _report_limit(self) -> None:
+        if (now := time.monotonic()) >= self._quiet_until:
+            self._quiet_until = now + _LOG_EVERY_S
+            self._connection.log.warning(
+                "a session is retained only in part, because it exceeds the half of the tenant's "
+                "memory that can be retained: raise the quota or add memory (logged at most once "
+                "a minute; retain_bad/retention_limit counts the blocks)"
+            )

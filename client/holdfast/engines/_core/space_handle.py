@@ -179,10 +179,16 @@ class SpaceHandle:
             lambda it: it.futures.retain(keys, seconds, holder, deadline=self.save_s),
         )
 
-    def release(self, keys: Keys, holder: str) -> PendingCall:
-        return self._advise(
-            "release", keys, lambda it: it.futures.release(keys, holder, deadline=self.save_s)
-        )
+    def release_all(self, holder: str) -> None:
+        """Ends a holder's retention. Unlike the other calls, this one waits for the nodes."""
+        space = self._space
+        if space is None:
+            return self._counters.add("release_bad/not_open")
+        try:
+            ended = space.release_all(holder, deadline=self.save_s)
+        except HoldfastError as error:
+            return self._counters.add(f"release_bad/{reason_of(error)}")
+        return self._counters.add("release_blocks_good", ended.blocks if ended else 0)
 
     def _advise(self, what: str, keys: Keys, call: Callable[[Space], Pending[Any]]) -> PendingCall:
         """Starts a call that is counted even if nobody reads its outcome. Serving does not depend

@@ -124,7 +124,7 @@ class Backend:
         self._stores: dict[str, PageStore] = {}
         self._faults = 0
         self._reader = HintReader(settings.retain_s_max, self.counters, log, time.monotonic)
-        self._leases: KvLeases[str, str] = KvLeases(self._connection, self._locate)
+        self._leases: KvLeases[str, str] = KvLeases(self._connection, self._locate, self._handles)
         self._hinted = HintedPrompts(self._leases, time.monotonic)
         self._last_envelope: object = None
         self._counted: LruCache[str, bool] = LruCache(_COUNTED_MAX)
@@ -330,6 +330,9 @@ class Backend:
     def _locate(self, pool: str, keys: Sequence[str]) -> list[tuple[SpaceHandle, list[bytes]]]:
         store = self._stores.get(pool)
         return [] if store is None else store.locate(keys)
+
+    def _handles(self) -> list[SpaceHandle]:
+        return [it for store in list(self._stores.values()) if (it := store.handle()) is not None]
 
     def _flat(
         self, tensor: Any, move: Callable[[PageStore, str, HostPages], bool], keys: Sequence[str]

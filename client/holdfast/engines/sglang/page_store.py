@@ -153,6 +153,10 @@ class PageStore:
         if (handle := self._opening.handle()) is not None:
             handle.count_prompt(pages, hit_pages)
 
+    def handle(self) -> SpaceHandle | None:
+        """Returns the pool's space, if it is known."""
+        return self._opening.handle()
+
     def locate(self, keys: Sequence[str]) -> list[tuple[SpaceHandle, list[bytes]]]:
         """Returns the pool's space, if it is known, and the pages' blocks in prefix order."""
         handle, suffixes = self._opening.handle(), part_suffixes(self.pages.parts)

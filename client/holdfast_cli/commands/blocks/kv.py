@@ -1,4 +1,4 @@
-"""`holdfast kv`: stores and reads files as blocks, for trying out a cluster."""
+"""`holdfast kv`: manages retained sessions, and stores files as blocks to try out a cluster."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from typing import Annotated, BinaryIO
 
 import typer
 
-from holdfast import BlockStat, Cluster, Space
+from holdfast import BlockStat, Cluster, Retention, Space
 from holdfast.errors import FailedPrecondition, NotFound
 from holdfast_cli.commands.blocks.stored_file import StoredFile
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Overwrite
 from holdfast_cli.output.console import (
+    counted,
     human_bytes,
     inform,
     print_json,
@@ -29,9 +30,10 @@ from holdfast_cli.output_file import output_file
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.settings.option_parsers import size_option
 
-app = typer.Typer(help="Put and get files as blocks of a space, to try things out.")
+app = typer.Typer(help="List and release retained sessions; put and get files as blocks.")
 SpaceName = Annotated[str, typer.Argument(help="The space's name.")]
 Name = Annotated[str, typer.Argument(help="Name of the stored file.")]
+OneSpace = Annotated[str | None, typer.Option("--space", help="Only this space, instead of all.")]
 LISTED_MAX = 4096
 
 
@@ -147,6 +149,54 @@ def delete(context: typer.Context, space: SpaceName, name: Name) -> None:
     if deleted == 0:
         raise NotFound(f"nothing is stored under {name!r} in space {space!r}")
     inform(f"deleted {deleted} blocks")
+
+
+@app.command("sessions")
+def sessions(context: typer.Context, space: OneSpace = None, as_json: AsJson = False) -> None:
+    """List the sessions whose blocks are retained in memory.
+
+    Example: [bold]holdfast kv sessions[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        found = [it for opened in _spaces(cluster, space) for it in opened.retentions()]
+    found.sort(key=lambda it: (it.holder, it.space))
+    columns = ("session", "space", "blocks", "memory", "idle", "ends in")
+    print_listing(columns, map(_session_cells, found), map(asdict, found), as_json)
+
+
+@app.command("release")
+def release(
+    context: typer.Context,
+    session: Annotated[str, typer.Argument(help="The id of the session or lease.")],
+    space: OneSpace = None,
+) -> None:
+    """End a session's retention. Its blocks stay cached until they are evicted.
+
+    Example: [bold]holdfast kv release agent-17[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        ended = [it for opened in _spaces(cluster, space) if (it := opened.release_all(session))]
+    if not ended:
+        raise NotFound(f"session {session!r} retains nothing: see `holdfast kv sessions`")
+    blocks = counted(sum(it.blocks for it in ended), "block")
+    inform(f"released {blocks} in {counted(len(ended), 'space')}")
+
+
+def _spaces(cluster: Cluster, name: str | None) -> Iterator[Space]:
+    """Opens one space, or each of the tenant's spaces."""
+    for each in cluster.spaces() if name is None else [name]:
+        try:
+            yield cluster.space(each)
+        except NotFound:
+            # A listed space may have been deleted since.
+            if name is not None:
+                raise
+
+
+def _session_cells(it: Retention) -> tuple[object, ...]:
+    holder = it.holder if it.holder.isprintable() else ascii(it.holder)
+    times = (f"{seconds:.0f} s" for seconds in (it.idle_s, it.expires_in_s))
+    return holder, it.space, it.blocks, human_bytes(it.memory_bytes), *times
 
 
 def _opened(cluster: Cluster, name: str, block_bytes: int | None) -> Space:

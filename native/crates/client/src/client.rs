@@ -136,6 +136,19 @@ impl Client {
     /// The call does not fit its space or segments, too much is in flight, the client is closed,
     /// or the process was forked.
     pub fn start(&self, request: Request<'_>) -> Result<Operation, ClientError> {
+        self.start_named(request, None)
+    }
+
+    /// Starts a call with the name of a retention's holder: a pin that retains or releases, or a
+    /// call on retentions. The name has at most `HOLDER_BYTES_MAX` bytes.
+    ///
+    /// # Errors
+    /// As [`Client::start`].
+    pub fn start_named(
+        &self,
+        request: Request<'_>,
+        name: Option<&[u8]>,
+    ) -> Result<Operation, ClientError> {
         let keys = request.keys.len();
         if keys > KEYS_PER_CALL_MAX {
             return Err(ClientError::TooManyKeys {
@@ -177,6 +190,7 @@ impl Client {
             durable,
             argument: request.argument,
             holder: request.holder,
+            name: name.map(Arc::from),
             first_position: request.first_position,
             deadline,
             notify: request.notify,
@@ -226,7 +240,10 @@ impl Client {
                 .operations
                 .check_capacity(stripe_bytes(scheme, block_bytes, request.kind) * blocks)?;
         }
-        Ok((space.key.clone(), space.needs_write_keys, cut, space.rules))
+        let rules = space
+            .rules
+            .filter(|_| request.kind != OperationKind::Retentions);
+        Ok((space.key.clone(), space.needs_write_keys, cut, rules))
     }
 
     /// Computes a put's checksums up front if it is durable, or if a node may read its memory

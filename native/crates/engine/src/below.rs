@@ -1,4 +1,4 @@
-//! The engine's methods that the flash tier calls.
+//! The engine's methods that the tiered store calls.
 
 use std::sync::Arc;
 
@@ -69,6 +69,12 @@ impl Engine {
     /// The block size exceeds an extent or the tenant's quota.
     pub fn check_fits(&self, spec: &SpaceSpec) -> Result<(), RefusedReason> {
         self.state().check_fits(spec)
+    }
+
+    /// Returns how many blocks a tenant may retain, if they are small.
+    #[must_use]
+    pub fn retained_blocks_max(&self, tenant: u32) -> u64 {
+        self.state().retained_blocks_max(tenant)
     }
 
     /// Returns whether any extent is unassigned.

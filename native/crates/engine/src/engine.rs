@@ -341,12 +341,20 @@ impl Engine {
     /// # Panics
     /// Panics if `out` and `ids` differ in length.
     pub fn pin(&self, space: u32, ids: &[BlockId], until: Millis, now: Millis, out: &mut [bool]) {
-        self.pin_for(space, ids, PinTerms { holder: 0, until }, now, out);
+        self.pin_for(
+            space,
+            ids,
+            PinTerms {
+                is_retention: false,
+                until,
+            },
+            now,
+            out,
+        );
     }
 
-    /// Works like [`Engine::pin`] for one of several holders. A block stays pinned until every
-    /// holder's pin is released or has expired. A nonzero holder id stands for a KV lease. The pins
-    /// of KV leases are limited to half of the tenant's memory instead of `pin_bytes_max`.
+    /// Works like [`Engine::pin`] for a plain pin or a retention. Retentions are limited to half of
+    /// the tenant's memory instead of `pin_bytes_max`.
     ///
     /// # Panics
     /// Panics if `out` and `ids` differ in length.

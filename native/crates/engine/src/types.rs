@@ -194,11 +194,11 @@ pub struct TenantStats {
     pub pinned_bytes: u64,
 }
 
-/// For whom and for how long blocks are pinned.
+/// How and for how long blocks are pinned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PinTerms {
-    /// The holder's id: 0 for a plain pin, and any other number for a retention (a KV lease).
-    pub holder: u32,
-    /// When this holder's pin ends. A time in the past releases the pin.
+    /// Whether this is a retention. A block can have one, and a plain pin as well.
+    pub is_retention: bool,
+    /// When the pin of this kind ends. A time in the past releases it.
     pub until: Millis,
 }

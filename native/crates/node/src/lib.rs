@@ -25,7 +25,7 @@ pub use admission::tenant_qos::Demand;
 pub use config::{Identity, NodeConfig};
 pub use durable::{Census, CountedBlock, Purged, RepairNeeds, Repaired};
 pub use error::NodeError;
-pub use holdfast_tiers::{FlashSettings, TierStats, owner_of};
+pub use holdfast_tiers::{FlashSettings, SavedRetention, TierStats, owner_of};
 pub use metrics::cache_use::SpaceTraffic;
 pub use metrics::reuse_sampler::TenantReuse;
 pub use metrics::stats::{LATENCY_BUCKETS, NodeStats};

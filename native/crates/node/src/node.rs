@@ -220,6 +220,12 @@ impl Node {
         self.shared.engine.memory().sweep(now_ms, BACKGROUND_SLOTS)
     }
 
+    /// Returns the store and the time by which it counts, for the upkeep of its retentions.
+    #[must_use]
+    pub fn store(&self) -> (&TieredStore, u64) {
+        (&self.shared.engine, self.shared.clock.monotonic_ms())
+    }
+
     /// Returns the node's counters and gauges.
     #[must_use]
     pub fn stats(&self) -> NodeStats {

@@ -4,8 +4,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use holdfast_engine::{
-    BlockId, BlockLocation, BlockStat, Engine, Millis, PinTerms, PinnedBlock, PutKey, Reservation,
-    SpaceSpec,
+    BlockId, BlockLocation, BlockStat, Engine, Millis, PinnedBlock, PutKey, Reservation, SpaceSpec,
 };
 use holdfast_flash::FlashStore;
 use holdfast_qos::Flow;
@@ -15,6 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::fetch::{Cold, FetchDone, Fetched};
 use crate::flash_tier::FlashTier;
 use crate::reserved_block::{PendingWrite, ReservedBlock};
+use crate::retention::Retentions;
 use crate::{TierError, TierStats};
 
 /// Write-back may pin 1/N of the arena.
@@ -31,6 +31,7 @@ pub struct TieredStore {
     memory: Arc<Engine>,
     tier: Option<Arc<FlashTier>>,
     writer: Mutex<Option<JoinHandle<()>>>,
+    pub(crate) retentions: Retentions,
 }
 
 impl TieredStore {
@@ -41,6 +42,7 @@ impl TieredStore {
             memory: Arc::new(memory),
             tier: None,
             writer: Mutex::new(None),
+            retentions: Retentions::default(),
         }
     }
 
@@ -66,6 +68,7 @@ impl TieredStore {
             memory,
             tier: Some(tier),
             writer: Mutex::new(Some(writer)),
+            retentions: Retentions::default(),
         })
     }
 
@@ -128,40 +131,6 @@ impl TieredStore {
     ) -> Vec<Cold> {
         self.memory.locate(space, ids, now, out);
         self.below(space, ids, now, true, |key| out[key].is_some())
-    }
-
-    /// Pins blocks in memory, as [`Engine::pin_for`] does. Returns the blocks that are only on
-    /// flash, for the caller to fetch and pin later.
-    ///
-    /// A KV lease (a pin with a holder) pins only the blocks before the first one that is only on
-    /// flash. The result is empty if the lease reaches its limit there, or if the call releases
-    /// pins.
-    ///
-    /// # Panics
-    /// When `out` is not as long as `ids`.
-    pub fn pin(
-        &self,
-        space: u32,
-        ids: &[BlockId],
-        terms: PinTerms,
-        now: Millis,
-        out: &mut [bool],
-    ) -> Vec<Cold> {
-        let mut cold = match terms.until > now {
-            true => self.touch(space, ids, now, out),
-            false => Vec::new(),
-        };
-        // Stop at the first block on flash, so that later blocks do not use up the lease's limit.
-        let first_cold = cold.first().filter(|_| terms.holder != 0);
-        let end = first_cold.map_or(ids.len(), |cold| cold.key as usize);
-        let stored = out[..end].iter().filter(|it| **it).count();
-        out.fill(false);
-        self.memory
-            .pin_for(space, &ids[..end], terms, now, &mut out[..end]);
-        if first_cold.is_some() && out.iter().filter(|it| **it).count() < stored {
-            cold.clear();
-        }
-        cold
     }
 
     /// Reads blocks from flash into memory. Concurrent requests for a block share one read.

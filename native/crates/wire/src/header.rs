@@ -52,6 +52,8 @@ wire_enum! {
         Confirm = 0x15,
         /// The durable records of some groups, page by page (between nodes).
         ListRecords = 0x16,
+        /// List a space's retentions, or release one by its holder's name.
+        Retentions = 0x17,
         /// Answer to `Hello`.
         HelloAnswer = 0x81,
         /// Answer to `Bind`.
@@ -95,6 +97,8 @@ wire_enum! {
         ConfirmAnswer = 0x95,
         /// Answer to `ListRecords`.
         RecordsAnswer = 0x96,
+        /// Answer to `Retentions`.
+        RetentionsAnswer = 0x97,
         /// The last frame before the node ends the connection; status and text say why.
         Goodbye = 0xFF,
     }

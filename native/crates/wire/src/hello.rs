@@ -21,6 +21,8 @@ pub const FEATURE_RAILS: u64 = 1 << 1;
 pub const FEATURE_STAMPS: u64 = 1 << 2;
 /// The node has flash, so a get may wait for a disk.
 pub const FEATURE_FLASH: u64 = 1 << 3;
+/// Feature bit: retentions have names. It enables `Retentions`, and the name in a `Pin`.
+pub const FEATURE_RETENTIONS: u64 = 1 << 4;
 
 wire_enum! {
     /// How payload moves on a connection.

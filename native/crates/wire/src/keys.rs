@@ -1,4 +1,4 @@
-use crate::limits::KEYS_PER_REQUEST_MAX;
+use crate::limits::{HOLDER_BYTES_MAX, KEYS_PER_REQUEST_MAX};
 use crate::reader::Reader;
 use crate::{BlockId, KeyStatus, WireError};
 
@@ -25,6 +25,9 @@ pub fn missed_by(node: u64) -> u32 {
 /// Argument of a node's `Get` that makes the peer verify the checksums of its in-memory blocks, and
 /// drop corrupt ones, before it sends them.
 pub const GET_CHECKED: u32 = 1;
+
+/// Argument of a `Retentions` that releases the named holder. With 0, it lists from that name on.
+pub const RETENTIONS_RELEASE: u32 = 1;
 
 /// Body of `Exists`, `Get`, `Delete`, `Pin`, `Stat` and `Report`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,23 +60,49 @@ impl<'a> KeysRequest<'a> {
     /// # Errors
     /// [`WireError`] when the count is over its limit or does not match the length.
     pub fn decode(body: &'a [u8]) -> Result<Self, WireError> {
-        PinRequest::decode(body).map(|request| request.keys)
+        let mut reader = Reader::new("keys request", body);
+        let (keys, _) = Self::read(&mut reader)?;
+        reader.end()?;
+        Ok(keys)
+    }
+
+    /// Returns the request and its reserved field.
+    fn read(reader: &mut Reader<'a>) -> Result<(Self, u32), WireError> {
+        let (space, argument) = (reader.u32()?, reader.u32()?);
+        let count = reader.count("number of keys", KEYS_PER_REQUEST_MAX)?;
+        let reserved = reader.u32()?;
+        let ids = reader.records::<16>(count)?;
+        Ok((
+            Self {
+                space,
+                argument,
+                ids,
+            },
+            reserved,
+        ))
     }
 }
 
-/// Body of `Pin`: a [`KeysRequest`] whose reserved field contains `holder`.
+/// Body of `Pin` and `Retentions`: a [`KeysRequest`] whose reserved field contains `holder`, and
+/// then the name, if there is one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PinRequest<'a> {
     /// The blocks and the duration.
     pub keys: KeysRequest<'a>,
-    /// The KV lease that retains or releases the blocks, or 0 for a plain pin.
+    /// A hash of the holder's name, for a node without `FEATURE_RETENTIONS`, or 0 for a plain pin.
     pub holder: u32,
+    /// The name of the retention's holder.
+    pub name: Option<&'a [u8]>,
 }
 
 impl<'a> PinRequest<'a> {
     /// Appends the body.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.keys.encode_with(self.holder, out);
+        if let Some(name) = self.name {
+            out.extend_from_slice(&(name.len() as u32).to_le_bytes());
+            out.extend_from_slice(name);
+        }
     }
 
     /// Reads the body in place.
@@ -82,17 +111,46 @@ impl<'a> PinRequest<'a> {
     /// [`WireError`] when the count is over its limit or does not match the length.
     pub fn decode(body: &'a [u8]) -> Result<Self, WireError> {
         let mut reader = Reader::new("keys request", body);
-        let (space, argument) = (reader.u32()?, reader.u32()?);
-        let count = reader.count("number of keys", KEYS_PER_REQUEST_MAX)?;
-        let holder = reader.u32()?;
-        let ids = reader.records::<16>(count)?;
+        let (keys, holder) = KeysRequest::read(&mut reader)?;
+        let mut name = None;
+        if !reader.is_empty() {
+            let bytes = reader.count("length of a holder's name", HOLDER_BYTES_MAX)?;
+            name = Some(reader.take(bytes)?);
+        }
         reader.end()?;
-        let keys = KeysRequest {
-            space,
-            argument,
-            ids,
-        };
-        Ok(Self { keys, holder })
+        Ok(Self { keys, holder, name })
+    }
+}
+
+/// One node's part of a retention. The answer to `Retentions` has one byte that says whether more
+/// pages follow, and then these entries. The Python client decodes it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RetentionEntry {
+    /// The holder's name.
+    pub name: Vec<u8>,
+    /// The blocks or chunks that the node has pinned for the holder.
+    pub blocks: u32,
+    /// The time until the last of them ends, in milliseconds.
+    pub left_ms: u32,
+    /// The time since the holder last retained or released, in milliseconds.
+    pub idle_ms: u32,
+    /// Whether the holder has released all its blocks.
+    pub is_released: bool,
+}
+
+impl RetentionEntry {
+    /// Appends the entry.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for field in [
+            self.blocks,
+            self.left_ms,
+            self.idle_ms,
+            self.name.len() as u32,
+        ] {
+            out.extend_from_slice(&field.to_le_bytes());
+        }
+        out.push(u8::from(self.is_released));
+        out.extend_from_slice(&self.name);
     }
 }
 

@@ -28,12 +28,13 @@ pub use block_id::{BlockId, SpaceKey, group_of};
 pub use error::WireError;
 pub use header::{HEADER_BYTES, Header, Kind};
 pub use hello::{
-    FEATURE_FLASH, FEATURE_RAILS, FEATURE_RDMA, FEATURE_STAMPS, Hello, MAGIC, TransportKind,
-    VERSION_MAX, VERSION_MIN, Welcome,
+    FEATURE_FLASH, FEATURE_RAILS, FEATURE_RDMA, FEATURE_RETENTIONS, FEATURE_STAMPS, Hello, MAGIC,
+    TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
 };
 pub use keys::{
     BlockAnswer, EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_PROMPT, EXISTS_TOUCHES, GET_CHECKED,
-    GetAnswer, KeysRequest, PinRequest, StatAnswer, StatEntry, bitmap_get, bitmap_set, missed_by,
+    GetAnswer, KeysRequest, PinRequest, RETENTIONS_RELEASE, RetentionEntry, StatAnswer, StatEntry,
+    bitmap_get, bitmap_set, missed_by,
 };
 pub use listing::{LIST_DELETED, ListAnswer, ListRequest, ListedBlock};
 pub use probe::{

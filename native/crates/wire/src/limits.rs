@@ -31,3 +31,5 @@ pub const RAILS_MAX: u32 = 15;
 /// The owners that may hold a cache block without redundancy: the first owner of its group, and the
 /// second, which is the *stand-in* that takes the puts while the first cannot be reached.
 pub const SINGLE_HOLDERS: u8 = 2;
+/// The maximum length of the name of a retention's holder, in bytes.
+pub const HOLDER_BYTES_MAX: u32 = 2048;

@@ -11,6 +11,10 @@ impl<'a> Reader<'a> {
         Self { what, rest: bytes }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
     pub(crate) fn take(&mut self, bytes: usize) -> Result<&'a [u8], WireError> {
         if self.rest.len() < bytes {
             return Err(WireError::Truncated {

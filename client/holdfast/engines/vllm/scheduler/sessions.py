@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.hints import HintReader, Hints
@@ -30,7 +31,9 @@ class Sessions:
         self._session_s = settings.session_retain_s if settings.save else 0
         self._holds = holds
         self._reader = HintReader(settings.retain_s_max, connection.counters, connection.log, clock)
-        self._leases: KvLeases[int, bytes] = KvLeases(connection, spaces.locate)
+        self._leases: KvLeases[int, bytes] = KvLeases(
+            connection, spaces.locate, lambda: chain(*spaces.handles().values())
+        )
         self._waiting: deque[tuple[int, Hints, Mapping[int, Sequence[bytes]]]] = deque()
 
     def hints_of(self, record: Record) -> Hints:
@@ -56,7 +59,7 @@ class Sessions:
         ):
             _, hints, blocks = self._waiting.popleft()
             for lease, seconds in hints.leases.items():
-                self._leases.replace(lease, seconds, blocks)
+                self._leases.retain(lease, seconds, blocks)
 
     def close(self) -> None:
         self._leases.close()

@@ -29,8 +29,8 @@ use holdfast_qos::DrainMeter;
 use holdfast_transport::{LowWater, Mapping, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{
-    Endpoint, FEATURE_FLASH, FEATURE_STAMPS, Header, Hello, Kind, TICKET_BYTES, TransportKind,
-    VERSION_MAX, VERSION_MIN, Welcome,
+    Endpoint, FEATURE_FLASH, FEATURE_RETENTIONS, FEATURE_STAMPS, Header, Hello, Kind, TICKET_BYTES,
+    TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
 };
 
 use backoff::Backoff;
@@ -177,7 +177,7 @@ impl Connection {
         Hello {
             version_min: VERSION_MIN,
             version_max: VERSION_MAX,
-            features: identity.features | FEATURE_STAMPS | FEATURE_FLASH,
+            features: identity.features | FEATURE_STAMPS | FEATURE_FLASH | FEATURE_RETENTIONS,
             cluster: identity.cluster,
             node: identity.node,
             client: identity.client,
@@ -323,7 +323,7 @@ impl Connection {
                 request.encode_put(&mut body);
                 Kind::Put
             }
-            _ => request.encode_keys(self.node_supports(FEATURE_STAMPS), &mut body),
+            _ => request.encode_keys(|feature| self.node_supports(feature), &mut body),
         };
         if kind == Kind::PutOffered {
             request.stage = PutStage::Sent;

@@ -155,6 +155,11 @@ impl Connection {
                 let statuses = PutDone::decode(body, keys)?;
                 request.results = statuses.into_iter().map(Some).collect();
             }
+            Kind::RetentionsAnswer => {
+                request.body = Some(body.to_vec());
+                request.results = vec![Some(KeyStatus::Hit); keys];
+            }
+            Kind::PingAnswer => request.results = vec![Some(KeyStatus::Miss); keys],
             Kind::OfferAnswer => self.offers.answered(request.argument, true),
             Kind::ConnectAnswer if !request.abandoned => {
                 self.on_queue_pair_accepted(body, events)?

@@ -1,7 +1,7 @@
 //! Merges the responses of several nodes into the status of one key of a cache space.
 //!
 //! **Reads** (get, exists, stat, pin): any hit makes the key a hit. Otherwise the most severe
-//! status wins, in this order: cancelled, timed out, unreachable, not owner, busy, refused,
+//! status wins, in this order: cancelled, full, timed out, unreachable, not owner, busy, refused,
 //! corrupt, miss. But once a node has reported a miss, unreachable nodes do not count: a large
 //! cluster always has one, and callers take *unreachable* for an outage.
 //!
@@ -59,11 +59,12 @@ impl Seen {
     /// Returns the merged status for a get, exists, stat or pin.
     pub(crate) fn read(self) -> KeyStatus {
         use KeyStatus::{
-            Busy, Cancelled, Corrupt, Hit, Miss, NotOwner, Refused, TimedOut, Unreachable,
+            Busy, Cancelled, Corrupt, Full, Hit, Miss, NotOwner, Refused, TimedOut, Unreachable,
         };
         let order = [
             Hit,
             Cancelled,
+            Full,
             TimedOut,
             Unreachable,
             NotOwner,

@@ -32,6 +32,9 @@ pub enum OperationKind {
     Pin,
     /// Fetch the metadata of blocks.
     Stat,
+    /// List the space's retentions, or release one. It takes no keys, and has a status for each
+    /// node of the map.
+    Retentions,
 }
 
 impl OperationKind {
@@ -48,6 +51,7 @@ impl OperationKind {
             Self::Delete => RequestKind::Delete,
             Self::Pin => RequestKind::Pin,
             Self::Stat => RequestKind::Stat,
+            Self::Retentions => RequestKind::Retentions,
         }
     }
 
@@ -69,6 +73,8 @@ pub struct OperationResult {
     pub reasons: BTreeMap<&'static str, u64>,
     /// For a stat, the node that holds each key's block, and the block's metadata.
     pub stats: Vec<Option<(u64, StatEntry)>>,
+    /// For a call on retentions, the body of each answer.
+    pub bodies: Vec<Vec<u8>>,
 }
 
 /// The part of an operation that is shared with the caller's handle.
@@ -135,6 +141,7 @@ pub(crate) struct Call {
     pub durable: Option<Box<DurableCall>>,
     pub argument: u32,
     pub holder: u32,
+    pub name: Option<Arc<[u8]>>,
     pub first_position: u32,
     pub deadline: Instant,
     pub notify: bool,
@@ -173,6 +180,9 @@ pub(crate) struct Running {
     pub argument: u32,
     /// For a pin, the KV lease that retains or releases the blocks, or 0.
     pub holder: u32,
+    /// See [`crate::Client::start_named`].
+    pub name: Option<Arc<[u8]>>,
+    pub bodies: Vec<Vec<u8>>,
     pub first_position: u32,
     pub deadline: Instant,
     /// When a read stops waiting for a silent node and asks the next candidate.
@@ -243,6 +253,8 @@ impl Running {
             checksums: call.checksums,
             argument: call.argument,
             holder: call.holder,
+            name: call.name,
+            bodies: Vec::new(),
             first_position: call.first_position,
             deadline: call.deadline,
             map,
@@ -424,12 +436,17 @@ impl Running {
             }
         }
         for (status, count) in unserved {
-            *reasons.entry(reason(status)).or_insert(0) += count;
+            let reason = match (self.kind, status) {
+                (OperationKind::Pin, KeyStatus::Full) => "retention_limit",
+                _ => reason(status),
+            };
+            *reasons.entry(reason).or_insert(0) += count;
         }
         OperationResult {
             statuses: std::mem::take(&mut self.statuses),
             reasons,
             stats: std::mem::take(&mut self.stats),
+            bodies: std::mem::take(&mut self.bodies),
         }
     }
 }

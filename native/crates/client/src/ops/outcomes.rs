@@ -16,6 +16,7 @@ impl Running {
         pool: &mut ConnectionPool,
     ) -> Vec<u32> {
         let mut unfinished = Vec::new();
+        self.bodies.extend(request.body.clone());
         for (at, (&key, result)) in request.keys.iter().zip(&request.results).enumerate() {
             let Some(status) = *result else { continue };
             let needs_more = if request.stamp != Stamp::ZERO {

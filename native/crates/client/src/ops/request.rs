@@ -5,9 +5,10 @@ use std::time::Instant;
 
 use holdfast_wire::limits::BLOCK_CHARGE_BYTES_MIN;
 use holdfast_wire::{
-    AnswerStatus, BlockAnswer, BlockId, Content, KeyStatus, KeysRequest, Kind, NodeTrust,
-    OfferedEntry, OfferedGet, OfferedKey, OfferedPut, Piece, PinRequest, ProbeAnswer, ProbeEntry,
-    ProbeRequest, PutEntry, PutRequest, Record, Stamp, StatEntry, SyncState,
+    AnswerStatus, BlockAnswer, BlockId, Content, FEATURE_RETENTIONS, FEATURE_STAMPS, KeyStatus,
+    KeysRequest, Kind, NodeTrust, OfferedEntry, OfferedGet, OfferedKey, OfferedPut, Piece,
+    PinRequest, ProbeAnswer, ProbeEntry, ProbeRequest, PutEntry, PutRequest, Record, Stamp,
+    StatEntry, SyncState,
 };
 
 use crate::stripe::Bounce;
@@ -22,6 +23,7 @@ pub(crate) enum RequestKind {
     Delete,
     Pin,
     Stat,
+    Retentions,
     /// Asks for the records of durable keys.
     Probe,
     /// Like `Probe`, but precedes a write, and asks the node to promise the write's stamp.
@@ -54,6 +56,8 @@ impl RequestKind {
             Self::Delete => &[Kind::DeleteAnswer],
             Self::Pin => &[Kind::PinAnswer],
             Self::Stat => &[Kind::StatAnswer],
+            // A node without named retentions is sent a `Ping`.
+            Self::Retentions => &[Kind::RetentionsAnswer, Kind::PingAnswer],
             // A node without stamps is asked with `Stat`.
             Self::Probe | Self::Prepare => &[Kind::ProbeAnswer, Kind::StatAnswer],
             Self::Confirm => &[Kind::ConfirmAnswer],
@@ -129,6 +133,10 @@ pub(crate) struct Request {
     pub argument: u32,
     /// For a pin, the KV lease that retains or releases the blocks, or 0.
     pub holder: u32,
+    /// See [`crate::Client::start_named`].
+    pub name: Option<Arc<[u8]>>,
+    /// For a request on retentions, the body of the answer.
+    pub body: Option<Vec<u8>>,
     /// The indices of the request's keys in the operation.
     pub keys: Vec<u32>,
     /// Block ids, or write keys if the operation has them.
@@ -228,6 +236,8 @@ impl Request {
             space,
             argument: 0,
             holder: 0,
+            name: None,
+            body: None,
             keys: Vec::new(),
             ids: Vec::new(),
             first_position: 0,
@@ -326,9 +336,10 @@ impl Request {
         }
     }
 
-    /// Appends the body of a request that only names keys, and returns its kind. `has_stamps` says
-    /// whether the node knows probes.
-    pub(crate) fn encode_keys(&self, has_stamps: bool, out: &mut Vec<u8>) -> Kind {
+    /// Appends the body of a request that only names keys, and returns its kind. `supports` says
+    /// whether the node has a feature.
+    pub(crate) fn encode_keys(&self, supports: impl Fn(u64) -> bool, out: &mut Vec<u8>) -> Kind {
+        let (has_stamps, has_names) = (supports(FEATURE_STAMPS), supports(FEATURE_RETENTIONS));
         let keys = self.keys_request();
         let kind = match self.kind {
             RequestKind::Probe | RequestKind::Prepare if has_stamps => {
@@ -340,10 +351,12 @@ impl Request {
             RequestKind::Exists | RequestKind::Touch => Kind::Exists,
             RequestKind::Get => Kind::Get,
             RequestKind::Delete => Kind::Delete,
-            RequestKind::Pin => {
-                let holder = self.holder;
-                PinRequest { keys, holder }.encode(out);
-                return Kind::Pin;
+            RequestKind::Retentions if !has_names => return Kind::Ping,
+            RequestKind::Pin | RequestKind::Retentions => {
+                let (holder, name) = (self.holder, self.name.as_deref().filter(|_| has_names));
+                PinRequest { keys, holder, name }.encode(out);
+                let is_pin = self.kind == RequestKind::Pin;
+                return if is_pin { Kind::Pin } else { Kind::Retentions };
             }
             RequestKind::Confirm if has_stamps => Kind::Confirm,
             RequestKind::Report => Kind::Report,

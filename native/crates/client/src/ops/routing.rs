@@ -155,6 +155,19 @@ impl Running {
         away.take(MISSED_HOLDERS_MAX).map(missed_by).collect()
     }
 
+    /// Routes a call on retentions, whose ids are those of the nodes.
+    pub(crate) fn route_to_nodes(&mut self, keys: &[u32], pool: &ConnectionPool) -> Batches {
+        let mut batches = Batches::default();
+        for &key in keys {
+            let node = u128::from_le_bytes(self.ids[key as usize]) as u64;
+            match pool.usable(node) {
+                true => batches.push(Target::new(node, None), key),
+                false => self.decide(key, KeyStatus::Unreachable),
+            }
+        }
+        batches
+    }
+
     /// The next usable candidate of a key.
     #[inline]
     fn next_node(
@@ -270,6 +283,7 @@ impl Running {
             operation: self.token(),
             argument: target.missed_by.unwrap_or(self.argument),
             holder: self.holder,
+            name: self.name.clone(),
             ids: keys.iter().map(|key| names[*key as usize]).collect(),
             checksums: match self.checksums.is_empty() {
                 true => Vec::new(),

@@ -12,7 +12,7 @@ use crate::runtime::poller::EventDescriptor;
 use crate::runtime::random::Random;
 use crate::runtime::timer_queue::TimerQueue;
 use crate::stripe::DecodeBatch;
-use crate::{ClientConfig, ClientError, ClusterMap, Numbered};
+use crate::{ClientConfig, ClientError, ClusterMap, NodeEntry, Numbered};
 
 /// The timers of finished operations are pruned only once the queue has at least this many.
 const TIMERS_MIN: usize = 1024;
@@ -140,6 +140,10 @@ impl OperationTable {
         self.totals.keys += call.ids.len() as u64;
         let token = self.totals.operations;
         let map = cluster.map().cloned().unwrap_or_else(ClusterMap::empty);
+        if call.kind == OperationKind::Retentions {
+            let as_id = |node: &NodeEntry| u128::from(node.id).to_le_bytes();
+            call.ids = map.nodes.iter().map(as_id).collect();
+        }
         let running = Running::new(token, call, space, map, self.spare_chunks);
         self.bytes_in_flight += payload_bytes;
         self.in_background += usize::from(running.in_background());

@@ -126,6 +126,7 @@ impl State {
     pub(super) fn route(&mut self, running: &mut Running, keys: &[u32]) {
         let (pool, cluster) = (&mut self.pool, &mut self.cluster);
         let batches = match running.stripes {
+            None if running.kind == OperationKind::Retentions => running.route_to_nodes(keys, pool),
             None => running.route_replicas(keys, pool, cluster),
             Some(_) if running.kind.asks_all() => running.route_to_owners(keys, pool),
             Some(_) => self.stripes.route_read(running, keys, pool, cluster),

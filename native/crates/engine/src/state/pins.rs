@@ -119,7 +119,7 @@ impl Pins {
     }
 
     pub(crate) fn heap_bytes(&self) -> u64 {
-        let holders = self.holders.capacity() * (size_of::<Holders>() + 24);
+        let holders = self.holders.capacity() * (size_of::<Holders>() + 8);
         (self.by_slot.capacity() * (size_of::<Pin>() + 8) + self.timed.len() * 24 + holders) as u64
     }
 }

@@ -95,7 +95,7 @@ impl State {
         self.extents.owner_mut(to).held -= 1;
         let hashes = RecordHashes(&self.extents, self.hash);
         if record.is_visible() && self.table.insert(hash, to, &hashes) {
-            let (host, holders) = (self.class_of(to), self.pins.holders.get(&from).cloned());
+            let (host, holders) = (self.class_of(to), self.pins.holders.get(&from).copied());
             if host != self.class_of(from) {
                 // Ticks are not comparable across classes, so create new eviction metadata.
                 self.begin_batch(host);

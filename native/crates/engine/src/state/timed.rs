@@ -14,7 +14,7 @@ const REFUSAL_ROUNDS: usize = 64;
 const RETAINED_BYTES_MIN: u64 = 4096;
 
 impl State {
-    /// Pins live blocks within the tenant's limit. An end time in the past removes the holder.
+    /// Pins live blocks within the tenant's limit. An end time in the past releases them.
     pub(crate) fn pin(
         &mut self,
         space: u32,
@@ -45,6 +45,10 @@ impl State {
         bytes.min(account.limit_bytes.unwrap_or(u64::MAX)) / 2
     }
 
+    pub(crate) fn retained_blocks_max(&self, tenant: u32) -> u64 {
+        self.retained_bytes_max(tenant) / RETAINED_BYTES_MIN
+    }
+
     fn pin_one(
         &mut self,
         slot: Slot,
@@ -52,10 +56,10 @@ impl State {
         retained_bytes_max: u64,
         now: Millis,
     ) -> bool {
-        let known = self.pins.holders.get(&slot).cloned();
+        let known = self.pins.holders.get(&slot).copied();
         let is_new = known.is_none();
-        let mut holders = known.unwrap_or_else(|| Holders::new(terms.holder != 0));
-        holders.set(terms.holder, terms.until, now);
+        let mut holders = known.unwrap_or_else(|| Holders::new(terms.is_retention));
+        holders.set(terms);
         if holders.until() <= now {
             self.end_timed_pin(slot);
             return true;

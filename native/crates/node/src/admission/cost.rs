@@ -27,7 +27,7 @@ impl Cost {
     pub(crate) fn of(request: &Request<'_>, session: &Session) -> Self {
         let moves_blocks = match request.header.kind {
             Kind::Get | Kind::GetOffered | Kind::Put | Kind::PutOffered => true,
-            Kind::Exists | Kind::Delete | Kind::Pin | Kind::Stat => false,
+            Kind::Exists | Kind::Delete | Kind::Pin | Kind::Retentions | Kind::Stat => false,
             _ => return Self::default(),
         };
         let [space, _, keys, ..] = request.body.as_chunks::<4>().0 else {

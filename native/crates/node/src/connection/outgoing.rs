@@ -414,6 +414,7 @@ pub(crate) fn answer_kind(request: Kind) -> Kind {
         Kind::PutData | Kind::PutOffered => Kind::PutDone,
         Kind::Delete => Kind::DeleteAnswer,
         Kind::Pin => Kind::PinAnswer,
+        Kind::Retentions => Kind::RetentionsAnswer,
         Kind::Stat => Kind::StatAnswer,
         Kind::Report => Kind::ReportAnswer,
         Kind::List => Kind::ListAnswer,

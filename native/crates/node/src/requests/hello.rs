@@ -1,8 +1,8 @@
 use holdfast_transport::{Family, Stream};
 use holdfast_wire::limits::REQUESTS_IN_FLIGHT_MAX;
 use holdfast_wire::{
-    AnswerStatus, FEATURE_FLASH, FEATURE_RAILS, FEATURE_RDMA, FEATURE_STAMPS, Header, Hello, Kind,
-    TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
+    AnswerStatus, FEATURE_FLASH, FEATURE_RAILS, FEATURE_RDMA, FEATURE_RETENTIONS, FEATURE_STAMPS,
+    Header, Hello, Kind, TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
 };
 
 use crate::admission::denials::note_denial;
@@ -26,7 +26,7 @@ pub(crate) fn hello(
     let identity = &context.shared.config.identity;
     let rdma = FEATURE_RDMA * u64::from(context.shared.rdma_devices.is_usable());
     let flash = FEATURE_FLASH * u64::from(context.shared.engine.has_flash());
-    let features = FEATURE_RAILS | FEATURE_STAMPS | rdma | flash;
+    let features = FEATURE_RAILS | FEATURE_STAMPS | FEATURE_RETENTIONS | rdma | flash;
     let mut welcome = Welcome {
         version: hello.version_max.min(VERSION_MAX),
         version_min: VERSION_MIN,

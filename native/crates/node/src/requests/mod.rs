@@ -51,6 +51,7 @@ pub(crate) fn dispatch(
         Kind::PutOffered => put::put_offered(exchange, session, request, context),
         Kind::Delete => delete::delete(exchange, session, request, context),
         Kind::Pin => pin::pin(exchange, session, request, context),
+        Kind::Retentions => pin::retentions(exchange, session, request, context),
         Kind::Stat => stat::stat(exchange, session, request, context),
         Kind::Report => report::report(exchange, session, request, context),
         Kind::List => list::list(exchange, session, request, context),

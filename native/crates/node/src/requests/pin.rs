@@ -1,10 +1,9 @@
 use std::sync::Arc;
 
-use holdfast_engine::PinTerms;
-use holdfast_tiers::Fetched;
-use holdfast_wire::{BlockId, KeyStatus, PinRequest, Rights};
+use holdfast_tiers::{Fetched, Holder, PinOrder};
+use holdfast_wire::{BlockId, KeyStatus, PinRequest, RETENTIONS_RELEASE, Rights};
 
-use super::blocks::{answer_statuses, done};
+use super::blocks::answer_statuses;
 use crate::admission::budget::{Charge, charge_of};
 use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
@@ -16,51 +15,96 @@ use crate::connection::session::Session;
 /// The maximum duration of a pin, in milliseconds. Longer requests are shortened to it.
 const PIN_MS_MAX: u32 = 3_600_000;
 
-/// Pins blocks in memory for a KV lease (`holder`), or releases them if the duration is 0. Blocks
-/// that are only on flash are read first. A block beyond the tenant's pin limit gets `Miss`.
+/// Pins or retains blocks in memory, or releases them if the duration is 0. Blocks that are only on
+/// flash are read first. Beyond the tenant's limit, a retention gets `Full` and a pin `Miss`.
 pub(crate) fn pin(
     exchange: &mut Exchange,
     session: &Session,
     request: &Request<'_>,
     context: &mut Context<'_>,
 ) -> Result<(), Failure> {
-    let PinRequest { keys, holder } = PinRequest::decode(request.body)?;
-    session.space(context.shared, keys.space, Rights::PUT)?;
+    let PinRequest { keys, holder, name } = PinRequest::decode(request.body)?;
+    let (space, is_named) = (keys.space, name.is_some());
+    let tenant = session.space(context.shared, space, Rights::PUT)?.tenant;
     let now_ms = context.now_ms();
     let until = match keys.argument {
         0 => 0,
         duration_ms => now_ms + u64::from(duration_ms.min(PIN_MS_MAX)),
     };
-    let terms = PinTerms { holder, until };
-    let mut found = vec![false; keys.ids.len()];
-    let engine = &context.shared.engine;
-    let mut cold = engine.pin(keys.space, keys.ids, terms, now_ms, &mut found);
+    // A client without `FEATURE_RETENTIONS` sends only a hash of the name.
+    let hashed = || (holder != 0).then(|| format!("#{holder:08x}").into_bytes());
+    let name = name.map(<[u8]>::to_vec).or_else(hashed);
+    let holder = name.map(|name| Holder {
+        tenant,
+        space,
+        name,
+    });
+    let order = PinOrder {
+        space,
+        holder,
+        until,
+    };
+    let (statuses, mut cold) = context.shared.engine.pin(&order, keys.ids, now_ms);
     let mut charge = Charge::none(&session.reads, &session.tenant.reads);
     let charged_bytes = cold
         .first()
         .map_or(0, |cold| charge_of(cold.block_bytes().into()));
     cold.truncate(charge.take(charged_bytes, cold.len()));
     if cold.is_empty() {
-        let statuses = found.into_iter().map(done);
+        let statuses = as_known(statuses, is_named);
         answer_statuses(exchange, request.info, statuses, context.epoch());
         return Ok(());
     }
     session.note_flash_reads(keys.space, &cold, context);
     exchange.parked.push(Box::new(ColdPin {
         flash_reads: FlashReads::begin(&cold, charge, context),
-        space: keys.space,
         ids: keys.ids.to_vec(),
-        terms,
+        order,
+        is_named,
         info: request.info,
     }));
     Ok(())
 }
 
+/// A client that sends no name knows only hits and misses.
+fn as_known(statuses: Vec<KeyStatus>, is_named: bool) -> impl Iterator<Item = KeyStatus> {
+    statuses.into_iter().map(move |status| match status {
+        KeyStatus::Full | KeyStatus::Busy if !is_named => KeyStatus::Miss,
+        known => known,
+    })
+}
+
+/// Responds with a page of the space's retentions, or releases one and responds with what it was.
+pub(crate) fn retentions(
+    exchange: &mut Exchange,
+    session: &Session,
+    request: &Request<'_>,
+    context: &mut Context<'_>,
+) -> Result<(), Failure> {
+    let PinRequest { keys, name, .. } = PinRequest::decode(request.body)?;
+    let releases = keys.argument == RETENTIONS_RELEASE;
+    let right = if releases { Rights::PUT } else { Rights::READ };
+    let holder = Holder {
+        tenant: session.space(context.shared, keys.space, right)?.tenant,
+        space: keys.space,
+        name: name.unwrap_or_default().to_vec(),
+    };
+    let (store, now_ms) = (&context.shared.engine, context.now_ms());
+    let (entries, has_more) = match releases {
+        true => (vec![store.release_all(&holder, now_ms)], false),
+        false => store.retentions(&holder, now_ms),
+    };
+    let mut body = vec![u8::from(has_more)];
+    entries.iter().for_each(|entry| entry.encode(&mut body));
+    exchange.answer(request.info, &body, context);
+    Ok(())
+}
+
 struct ColdPin {
     flash_reads: Arc<FlashReads>,
-    space: u32,
     ids: Vec<BlockId>,
-    terms: PinTerms,
+    order: PinOrder,
+    is_named: bool,
     info: RequestInfo,
 }
 
@@ -75,18 +119,15 @@ impl Parked for ColdPin {
 
     fn answer(self: Box<Self>, exchange: &mut Exchange, _: &Session, context: &mut Context<'_>) {
         let (arrived, _charge) = self.flash_reads.take(0, 0);
-        let mut found = vec![false; self.ids.len()];
-        let (now_ms, memory) = (context.now_ms(), context.shared.engine.memory());
-        memory.pin_for(self.space, &self.ids, self.terms, now_ms, &mut found);
-        let statuses: Vec<KeyStatus> = found.into_iter().map(done).collect();
-        answer_statuses(exchange, self.info, statuses.into_iter(), context.epoch());
-        memory.release_batch(
-            arrived
-                .into_iter()
-                .filter_map(|(_, fetched)| match fetched {
-                    Fetched::Block(block) => Some(block),
-                    _ => None,
-                }),
-        );
+        let store = &context.shared.engine;
+        let statuses = store.pin_fetched(&self.order, &self.ids, context.now_ms());
+        let statuses = as_known(statuses, self.is_named);
+        answer_statuses(exchange, self.info, statuses, context.epoch());
+        store.memory().release_batch(arrived.into_iter().filter_map(
+            |(_, fetched)| match fetched {
+                Fetched::Block(block) => Some(block),
+                _ => None,
+            },
+        ));
     }
 }

@@ -54,6 +54,7 @@ fn each_request_needs_its_right() {
         (Kind::Stat, Rights::READ),
         (Kind::Report, Rights::READ),
         (Kind::Pin, Rights::PUT),
+        (Kind::Retentions, Rights::READ),
         (Kind::Delete, Rights::DELETE),
     ];
     let rig = Rig::new();

@@ -7,5 +7,6 @@ mod filling;
 mod overflow;
 mod prefixes;
 mod reads;
+mod retentions;
 mod support;
 mod writes;

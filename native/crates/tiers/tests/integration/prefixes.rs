@@ -122,24 +122,3 @@ fn the_walks_of_a_move_take_every_block_and_the_oldest_first() {
     );
     assert!(bands.iter().all(|band| band.len() < 310));
 }
-
-#[test]
-fn a_retention_waits_for_a_head_on_flash_before_it_takes_the_tail() {
-    let bed = Bed::new(64);
-    bed.put(&spec(), &[1, 2, 3]);
-    bed.settle();
-    bed.forget(&spec(), &[2]);
-    let terms = holdfast_engine::PinTerms {
-        holder: 1,
-        until: bed.now + 1000,
-    };
-    let mut retained = [false; 3];
-    let cold = bed.store.pin(
-        spec().space,
-        &ids(&[1, 2, 3]),
-        terms,
-        bed.now,
-        &mut retained,
-    );
-    assert_eq!((retained, cold.len()), ([true, false, false], 1));
-}
