@@ -12,6 +12,7 @@ import urllib.request
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass
+from statistics import mean
 
 import holdfast
 import holdfast_native
@@ -40,7 +41,7 @@ Prompts = Sequence[Sequence[int]]
 
 @dataclass(frozen=True)
 class Replayed:
-    """The blocks that were found as a prefix, and the most blocks that had room."""
+    """The blocks that were found as a prefix, and the blocks that had room."""
 
     hits: int
     room_blocks: int
@@ -69,6 +70,7 @@ def replay(prompts: Prompts, chunk_bytes: int, *, has_flash: bool) -> Replayed:
     """Looks up, uses and completes each prompt as an engine does, on a new cluster.
 
     The room is counted in chunks, so chunks whose block is incomplete do not lower the baseline.
+    On flash it is the mean since the first eviction, because the number of free segments varies.
     """
     block_bytes = (chunk_bytes - TRAILER_BYTES_MAX) * (REDUNDANCY.owners - REDUNDANCY.failures)
     put_blocks = BACKLOG_BYTES_MAX // block_bytes
@@ -95,7 +97,9 @@ def replay(prompts: Prompts, chunk_bytes: int, *, has_flash: bool) -> Replayed:
                     if flash and backlog >= put_blocks:
                         flash.drain()
                         backlog = 0
-    chunks = flash.chunks_max if flash else NODES * ARENA_MIB * MIB // chunk_bytes
+    chunks = (
+        round(mean(flash.chunks_when_full)) if flash else NODES * ARENA_MIB * MIB // chunk_bytes
+    )
     return Replayed(hits, chunks // REDUNDANCY.owners)
 
 
@@ -122,7 +126,7 @@ class _Flash:
         files = [node.config_path.parent / "state" / "ready.json" for node in local.data_nodes]
         wait_for("the nodes", lambda: all(it.exists() for it in files), DEADLINE_S)
         self._addresses = [json.loads(it.read_text())["metrics_address"] for it in files]
-        self.chunks_max = 0
+        self.chunks_when_full: list[int] = []
 
     def drain(self) -> None:
         """Waits until every block is written."""
@@ -139,5 +143,7 @@ class _Flash:
             assert len(values) == NODES, name
             return round(sum(map(float, values)))
 
-        self.chunks_max = max(self.chunks_max, total("flash_blocks"))
-        return total("flash_write_queue") + total("flash_write_queue_bytes") == 0
+        is_drained = total("flash_write_queue") + total("flash_write_queue_bytes") == 0
+        if is_drained and total("flash_evictions_total"):
+            self.chunks_when_full.append(total("flash_blocks"))
+        return is_drained

@@ -65,7 +65,7 @@ fn an_ended_session_goes_before_a_younger_one_however_often_it_was_used() {
         prefix(10_000 + 100 * turn, 100);
     }
     prefix(1000, 400);
-    prefix(2000, 600);
+    prefix(2000, 624);
     assert_eq!(count(&engine, &spec, 0..400, 0), 0);
     assert_eq!(count(&engine, &spec, 1000..1400, 0), 400);
     engine.verify();

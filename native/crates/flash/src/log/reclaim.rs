@@ -3,6 +3,7 @@ use std::io;
 use super::Log;
 use super::flights::Flight;
 use super::moving::Moving;
+use super::victim::FREE_SEGMENTS_TARGET;
 use crate::PageMemory;
 use crate::disk::{Action, Span};
 use crate::layout::{Entry, FooterTail, PAGE_BYTES, SegmentKind, decode_footer};
@@ -96,7 +97,9 @@ impl Log {
 
     fn start(&mut self, state: &mut State, segment: u32) {
         if state.segments.get(segment).kind == SegmentKind::Cache {
-            state.rank_cache_blocks();
+            // The spare segments of a backlog count as room, or each burst would break prompts.
+            let others = state.segments.in_use(SegmentKind::Durable) + FREE_SEGMENTS_TARGET;
+            state.rank_cache_blocks(self.geometry.segments().saturating_sub(others));
         }
         let entries = state.segments.take_entries(segment);
         let earned = u64::from(state.segments.get(segment).payload_pages) * MOVED_PERCENT_MAX / 100;

@@ -6,7 +6,7 @@ use crate::layout::SegmentKind::{Cache, Durable};
 use crate::state::{Cleaning, State, of_kind};
 
 /// A segment is reclaimed when fewer than this many are free.
-const FREE_SEGMENTS_TARGET: u32 = 2;
+pub(super) const FREE_SEGMENTS_TARGET: u32 = 2;
 /// The most extra segments that are kept free while writes are backlogged. They let writing
 /// continue until a slow sync makes the reclaimed segments reusable.
 const SPARE_SEGMENTS_MAX: u32 = 4;

@@ -113,9 +113,9 @@ impl State {
         }
     }
 
-    /// Finds the rank above which the cache blocks fill `kept_percent` of their segments, before one
-    /// of those is reclaimed. Flash thus keeps all that an exact LRU of that size would keep.
-    pub(crate) fn rank_cache_blocks(&mut self) {
+    /// Finds the rank above which the cache blocks fill `kept_percent` of `segments`, before a cache
+    /// segment is reclaimed. Flash thus keeps all that an exact LRU of that size would keep.
+    pub(crate) fn rank_cache_blocks(&mut self, segments: u32) {
         let slots = self.index.slots_used();
         let step = (slots / SAMPLED_SLOTS).max(1);
         let sampled = |slot| {
@@ -132,7 +132,8 @@ impl State {
             .collect();
         sample.sort_unstable();
         let kept_percent = u64::from(self.config.reclaim.kept_percent);
-        let kept_pages = self.segments.cache_payload_pages() * kept_percent / 100;
+        let room_pages = u64::from(segments) * self.segments.cache_payload_pages_mean();
+        let kept_pages = room_pages * kept_percent / 100;
         let mut pages = 0;
         self.dropped_rank = sample.into_iter().rev().find_map(|(rank, own_pages)| {
             pages += u64::from(own_pages) * u64::from(step);

@@ -149,14 +149,15 @@ impl FlashSegments {
         self.in_use[of_kind(kind)]
     }
 
-    /// Returns the pages of all blocks that were written to the present cache segments.
-    pub(crate) fn cache_payload_pages(&self) -> u64 {
-        use SegmentState::{Free, Retired, Wiping};
+    /// Returns the mean pages of blocks in a closed cache segment, dead ones included.
+    pub(crate) fn cache_payload_pages_mean(&self) -> u64 {
         let all = self.iter().map(|(_, segment)| segment);
-        let cache = all.filter(|it| {
-            it.kind == SegmentKind::Cache && !matches!(it.state, Free | Wiping | Retired)
-        });
-        cache.map(|it| u64::from(it.payload_pages)).sum()
+        let closed =
+            all.filter(|it| it.kind == SegmentKind::Cache && it.state == SegmentState::Closed);
+        let add =
+            |(pages, count), it: &FlashSegment| (pages + u64::from(it.payload_pages), count + 1);
+        let (pages, count) = closed.fold((0, 0), add);
+        pages / u64::max(count, 1)
     }
 
     pub(crate) fn live_pages(&self, kind: SegmentKind) -> u64 {
