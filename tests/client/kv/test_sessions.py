@@ -89,27 +89,26 @@ def test_lookups_read_from_flash_only_what_a_get_can_use():
             assert all(prompts.is_intact(prompt) for prompt in range(6))
 
 
-def test_used_prompts_keep_every_replica_and_chunk_and_so_survive_a_node():
-    with holdfast.local(3, arena_mib=32, flash_mib=0) as local:
-        with local.connect(timeouts=PATIENT) as cluster:
-            # Blocks and chunks of one size are evicted in one order.
-            mirrored = Prompts(cluster, redundancy="mirror:2")
-            space = cluster.space(
-                "coded", block_bytes=2 * BLOCK_BYTES, redundancy="ec:2+1", force=True, create=True
-            )
-            blocks = space.allocate(PROMPT_BLOCKS * space.block_bytes).blocks()
-            uses = ("get", "touch", "prefetch")
-            mirrored.put(*uses)
-            assert all(space.put(keys(use), blocks).all_kept for use in uses)
-            for turn in range(0, 60, 2):
-                mirrored.put(turn, turn + 1)
-                assert mirrored.is_intact("get")
-                assert space.get(keys("get"), blocks).all_hit
-                for each in (mirrored.space, space):
-                    assert each.touch(keys("touch")).count == PROMPT_BLOCKS
-                    assert each.prefetch(keys("prefetch")).count == PROMPT_BLOCKS
-            assert mirrored.space.exists(keys(0)).count == 0
-            local.data_nodes[0].stop()
-            for use in uses:
-                assert mirrored.is_intact(use), use
-                assert space.get(keys(use), blocks).all_hit, use
+@pytest.mark.parametrize(("redundancy", "block_bytes"), [("mirror:2", 2048), ("ec:2+1", 4096)])
+def test_used_prompts_keep_every_replica_and_chunk_and_so_survive_a_node(redundancy, block_bytes):
+    # The client sends the touches of prompts as long as these at once.
+    def long_keys(prompt):
+        return [f"{prompt}-{block}".encode() for block in range(1024)]
+
+    with (
+        holdfast.local(3, arena_mib=16, flash_mib=0) as local,
+        local.connect(timeouts=PATIENT) as cluster,
+    ):
+        space = cluster.space(
+            "kv", block_bytes=block_bytes, redundancy=redundancy, force=True, create=True
+        )
+        blocks, uses = space.allocate(1024 * block_bytes).blocks(), ("get", "touch", "prefetch")
+        assert all(space.put(long_keys(use), blocks).all_kept for use in uses)
+        for turn in range(20):
+            assert space.put(long_keys(turn), blocks).all_kept
+            assert space.get(long_keys("get"), blocks).all_hit
+            assert space.touch(long_keys("touch")).count == 1024
+            assert space.prefetch(long_keys("prefetch")).count == 1024
+        assert space.exists(long_keys(0)).count == 0
+        local.data_nodes[0].stop()
+        assert [space.get(long_keys(use), blocks).hits for use in uses] == [1024] * 3
