@@ -6,7 +6,7 @@ FOLDERS = {
     *("proto", "kvstore", "datanode", "metanode", "client", "native"),
     *("tests", "bench", "ops", "docs", ".ci"),
 }
-FILES = {"pyproject.toml", "Makefile", "README.md", "LICENSE"}
+FILES = {"pyproject.toml", "Makefile", "README.md", "CHANGELOG.md", "LICENSE"}
 
 
 def test_the_top_level_holds_what_the_design_names() -> None:
