@@ -28,7 +28,7 @@ class Ledger:
     requests_done: int = 0
     requests_failed: int = 0
     in_flight: int = 0
-    longest_stall_s: float = 0.0
+    longest_request_s: float = 0.0
     errors: Counter[str] = field(default_factory=Counter)
     get_times_s: list[float] = field(default_factory=list)
     data_node_killed: str | None = None
@@ -73,9 +73,9 @@ class Ledger:
         """The last request was served: times count up to here."""
         self.finished = time.monotonic()
 
-    def stalled(self, seconds: float) -> None:
+    def request_took(self, seconds: float) -> None:
         """Notes how long one call took from the caller's point of view."""
-        self.longest_stall_s = max(self.longest_stall_s, seconds)
+        self.longest_request_s = max(self.longest_request_s, seconds)
 
     def event(self, text: str) -> None:
         """Notes what happened to the cluster, with the time since the start."""
@@ -105,7 +105,7 @@ class Ledger:
             "data_node_killed": self.data_node_killed,
             "requests_in_flight_at_kill": self.data_node_killed_in_flight,
             "leader_killed": self.leader_killed,
-            "longest_stall_s": round(self.longest_stall_s, 3),
+            "longest_request_s": round(self.longest_request_s, 3),
             "get_p50_ms": round(self.get_quantile_ms(0.5), 3),
             "get_p99_ms": round(self.get_quantile_ms(0.99), 3),
             "seconds": round(self.seconds, 2),

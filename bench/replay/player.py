@@ -94,7 +94,7 @@ class Player:
                 ledger.requests_failed += 1
             finally:
                 ledger.in_flight -= 1
-                ledger.stalled(time.monotonic() - start)
+                ledger.request_took(time.monotonic() - start)
         finally:
             for event in brought:
                 event.set()

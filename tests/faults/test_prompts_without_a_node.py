@@ -100,19 +100,44 @@ def test_a_node_that_returns_brings_back_no_deleted_block(four, spaces):
         assert np.array_equal(found, again), space.redundancy
 
 
-def test_a_delete_that_finds_a_node_dead_holds_too(four, spaces):
-    single = spaces[0]
-    put_blocks(single, 0, PROMPT)
-    four.data_nodes[0].restart()  # Flushes its blocks to flash.
+def wait_until_absent(space: holdfast.Space) -> None:
+    absent = {"absent": PROMPT}
+    wait_for("misses", lambda: dict(space.exists(keys(0, PROMPT)).reasons) == absent, WAIT_S)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_a_delete_that_finds_a_node_dead_or_hung_holds_once(four, spaces, fault):
+    single, victim = spaces[0], four.data_nodes[0]
+
+    def store_on_flash() -> None:
+        put_blocks(single, 0, PROMPT)
+        victim.restart()
+        wait_until_ready(four)
+        wait_for("all blocks", lambda: single.match(keys(0, PROMPT)) == PROMPT, WAIT_S)
+
+    store_on_flash()
+    getattr(victim, fault)()
+    single.delete(keys(0, PROMPT), deadline=2)
+    victim.kill()
     wait_until_ready(four)
-    wait_for("all blocks", lambda: single.match(keys(0, PROMPT)) == PROMPT, WAIT_S)
-    four.data_nodes[0].kill()
-    single.delete(keys(0, PROMPT))
+    wait_until_absent(single)
+    store_on_flash()  # The node reads the logs of that delete again.
+
+
+def test_a_node_that_knows_of_a_delete_does_not_copy_the_block_back(four, spaces):
+    away, *others = four.data_nodes
+    for space in spaces:
+        put_blocks(space, 0, PROMPT)
+    away.stop()
+    for space in spaces:
+        space.delete(keys(0, PROMPT))
+    for node in others:
+        node.stop()
+    away.start()
+    four.wait_for_nodes(1, WAIT_S)
     wait_until_ready(four)
-    wait_for(
-        "a response", lambda: set(single.exists(keys(0, PROMPT)).reasons) == {"absent"}, WAIT_S
-    )
-    assert not any(single.exists(keys(0, PROMPT)))
+    for space in spaces:
+        wait_until_absent(space)
 
 
 def test_the_engines_default_survives_a_node_and_accepts_an_existing_space(four, tmp_path):

@@ -44,8 +44,8 @@ def _weak_caches(found: WeakData) -> list[Finding]:
             f"has redundancy {each.redundancy}, and this cluster allows "
             f"{found.allowed_for_caches}, which keeps its prompts through more failures",
             f"run `holdfast --tenant {each.tenant} space delete {each.name}`, which drops its "
-            "blocks. Engines create it again by themselves; other programs must ask for "
-            'redundancy "auto"',
+            'blocks. Engines create it again, with redundancy "auto" unless their settings name '
+            'another; other programs must ask for "auto"',
         )
         for each in found.caches
     ]

@@ -30,7 +30,9 @@ def _add_caches(view: StateView, found: WeakData) -> None:
     found.allowed_for_caches = str(allowed)
     specs = (SpaceSpec.decode(record.spec) for record in view.spaces() if not record.hidden)
     for spec in specs:
-        if spec.is_durable or spec.redundancy.failures >= allowed.failures:
+        # A mirror may be what its engines need, who would then only create the same space again.
+        is_mirror = spec.redundancy.copies > 1
+        if spec.is_durable or is_mirror or spec.redundancy.failures >= allowed.failures:
             continue
         if len(found.caches) < _LISTED_MAX:
             redundancy = str(spec.redundancy)

@@ -15,11 +15,19 @@ pub const EXISTS_MATCHES: u32 = 3;
 /// Argument of an `Exists` for the blocks of a prompt, which count for the hit rate curve.
 pub const EXISTS_PROMPT: u32 = 4;
 
-/// Returns the argument of a `Delete` that could not be sent to `node`. The other holders log it in
-/// place of a write id, and `node` then drops the block whichever write it has.
+/// Returns the argument of a `Delete` that `node` has missed. The other holders log it in place of a
+/// write id, and `node` then drops the block whichever write it has. It does so only once for each
+/// entry, so `random` must differ between deletes.
 #[must_use]
-pub fn missed_by(node: u64) -> u32 {
-    !(node as u32)
+pub fn missed_by(node: u64, random: u32) -> u32 {
+    1 << 31 | (node as u32) << 16 | random & 0xffff
+}
+
+/// Returns whether a logged write id says that `node` has missed a delete. If a real write id
+/// happens to say so, a later write of the deleted key is lost from the cache.
+#[must_use]
+pub fn is_missed_by(node: u64, write_id: u32) -> bool {
+    write_id == missed_by(node, write_id)
 }
 
 /// Argument of a node's `Get` that makes the peer verify the checksums of its in-memory blocks, and

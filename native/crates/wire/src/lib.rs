@@ -34,7 +34,7 @@ pub use hello::{
 pub use keys::{
     BlockAnswer, EXISTS_MATCHES, EXISTS_PREFETCHES, EXISTS_PROMPT, EXISTS_TOUCHES, GET_CHECKED,
     GetAnswer, KeysRequest, PinRequest, RETENTIONS_RELEASE, RetentionEntry, StatAnswer, StatEntry,
-    bitmap_get, bitmap_set, missed_by,
+    bitmap_get, bitmap_set, is_missed_by, missed_by,
 };
 pub use listing::{LIST_DELETED, ListAnswer, ListRequest, ListedBlock};
 pub use probe::{

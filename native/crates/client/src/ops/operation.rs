@@ -176,7 +176,8 @@ pub(crate) struct Running {
     /// A put's precomputed checksums, if any. There is one per key, or for striped blocks one per
     /// chunk, ordered by slot and then by key.
     pub checksums: Vec<u32>,
-    /// A pin's duration in milliseconds, a put's write id, or the mode of an exists call.
+    /// A pin's duration in milliseconds, the mode of an exists call, or the random id of a put or
+    /// delete.
     pub argument: u32,
     /// For a pin, the KV lease that retains or releases the blocks, or 0.
     pub holder: u32,

@@ -17,6 +17,9 @@ impl Running {
     ) -> Vec<u32> {
         let mut unfinished = Vec::new();
         self.bodies.extend(request.body.clone());
+        if self.kind == OperationKind::Delete && self.durable.is_none() {
+            self.name_silent_holder(node, request, pool);
+        }
         for (at, (&key, result)) in request.keys.iter().zip(&request.results).enumerate() {
             let Some(status) = *result else { continue };
             let needs_more = if request.stamp != Stamp::ZERO {

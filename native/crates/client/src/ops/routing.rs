@@ -1,6 +1,7 @@
 //! Routing: chooses the nodes for each key and builds their requests.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
 use holdfast_wire::{FEATURE_FLASH, KeyStatus, Stamp, missed_by};
@@ -19,6 +20,8 @@ const GET_BYTES_MAX: usize = 4 << 20;
 const GET_CHUNKS_BYTES_MAX: usize = 640 << 10;
 /// The most unreachable holders that a delete names. Each takes a request to every other holder.
 const MISSED_HOLDERS_MAX: usize = 3;
+/// The deadline of the requests that name a holder after a delete has timed out.
+const NAMING_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The destination that all keys of one request share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -152,7 +155,34 @@ impl Running {
         }
         let holders = (0..).map_while(|ordinal| self.candidate(key, ordinal));
         let away = holders.flatten().filter(|node| !is_usable(*node));
-        away.take(MISSED_HOLDERS_MAX).map(missed_by).collect()
+        let named = away.map(|node| missed_by(node, self.argument));
+        named.take(MISSED_HOLDERS_MAX).collect()
+    }
+
+    /// Names a node that has not responded to a delete in time, and may never apply it. The call has
+    /// no time left, so nothing waits for these requests.
+    pub(super) fn name_silent_holder(
+        &self,
+        silent: u64,
+        request: &Request,
+        pool: &mut ConnectionPool,
+    ) {
+        let mut batches = Batches::default();
+        for (&key, result) in request.keys.iter().zip(&request.results) {
+            if *result == Some(KeyStatus::TimedOut) {
+                let holders = (0..).map_while(|ordinal| self.candidate(key, ordinal));
+                for node in holders.flatten().filter(|node| *node != silent) {
+                    batches.push(Target::new(node, None), key);
+                }
+            }
+        }
+        for (target, keys) in batches.into_vec() {
+            let deadline = Instant::now() + NAMING_DEADLINE;
+            let mut naming = Request::own(RequestKind::Delete, self.space, deadline);
+            naming.ids = keys.iter().map(|key| self.ids[*key as usize]).collect();
+            naming.argument = missed_by(silent, self.argument);
+            pool.submit_own(target.node, naming);
+        }
     }
 
     /// Routes a call on retentions, whose ids are those of the nodes.
@@ -281,7 +311,10 @@ impl Running {
         };
         let mut request = Request {
             operation: self.token(),
-            argument: target.missed_by.unwrap_or(self.argument),
+            argument: match self.kind {
+                OperationKind::Delete => target.missed_by.unwrap_or(0),
+                _ => self.argument,
+            },
             holder: self.holder,
             name: self.name.clone(),
             ids: keys.iter().map(|key| names[*key as usize]).collect(),

@@ -133,7 +133,7 @@ impl OperationTable {
         if let Some(segments) = &call.segments {
             segments.acquire()?;
         }
-        if call.kind == OperationKind::Put {
+        if matches!(call.kind, OperationKind::Put | OperationKind::Delete) {
             call.argument = self.random.write_id();
         }
         self.totals.operations += 1;

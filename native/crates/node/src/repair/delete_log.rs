@@ -6,12 +6,12 @@
 //! the write id, so a later put of the same key is not affected. If the client could not reach a
 //! holder, a further entry names that node instead, which drops whichever write it has.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-use holdfast_tiers::{DELETIONS_MAX, Deletion};
+use holdfast_tiers::{DELETIONS_MAX, DeleteDone, Deletion};
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use holdfast_wire::{BlockId, LIST_DELETED, ListAnswer, ListRequest, ListedBlock, missed_by};
+use holdfast_wire::{BlockId, LIST_DELETED, ListAnswer, ListRequest, ListedBlock, is_missed_by};
 use parking_lot::Mutex;
 
 use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
@@ -105,13 +105,20 @@ pub(crate) struct DeleteLog {
     told: Mutex<Log>,
     heard: Mutex<Log>,
     cursors: Mutex<HashMap<u64, LogCursor>>,
+    /// The entries that name this node and that it has applied. Logs are read again after every
+    /// restart, when such an entry must not drop a later write.
+    applied: Mutex<HashSet<(u32, BlockId, u32)>>,
     limit: usize,
 }
 
 impl DeleteLog {
     /// Creates a log that starts with the deletes recovered from before the node's restart.
-    pub(crate) fn new(remembered: Vec<Deletion>) -> Self {
+    pub(crate) fn new(remembered: Vec<Deletion>, own_node: u64) -> Self {
         let delete_log = Self::with_capacity(DELETIONS_MAX);
+        let applied = remembered
+            .iter()
+            .filter(|it| is_missed_by(own_node, it.write_id));
+        *delete_log.applied.lock() = applied.map(|it| (it.space, it.id, it.write_id)).collect();
         delete_log.told.lock().entries = remembered.into();
         delete_log
     }
@@ -121,13 +128,37 @@ impl DeleteLog {
             told: Mutex::new(Log::new()),
             heard: Mutex::new(Log::new()),
             cursors: Mutex::default(),
+            applied: Mutex::default(),
             limit,
         }
     }
 
-    /// Logs a client's delete before it is applied. `written_by` has the write id of each block
-    /// that is stored here; the other blocks are not logged.
-    pub(crate) fn note(&self, space: u32, ids: &[BlockId], written_by: &[Option<u32>]) {
+    /// Logs and applies a delete, and returns for each id whether it was stored. `missed_by` names
+    /// a holder that has missed it, or is 0. `done` is called once the delete is synced.
+    pub(crate) fn delete(
+        &self,
+        shared: &Shared,
+        (space, ids): (u32, &[BlockId]),
+        missed_by: u32,
+        done: DeleteDone,
+    ) -> Vec<bool> {
+        let (engine, now_ms) = (&shared.engine, shared.clock.monotonic_ms());
+        let mut logged = engine.written_by(space, ids, now_ms);
+        let count = ids.len();
+        let mut ids = ids.to_vec();
+        if missed_by != 0 {
+            ids.extend_from_within(..);
+            logged.resize(ids.len(), Some(missed_by));
+        }
+        self.note(space, &ids, &logged);
+        let mut found = vec![false; ids.len()];
+        engine.delete_logged(space, (&ids, &logged), now_ms, &mut found, done);
+        found.truncate(count);
+        found
+    }
+
+    /// Logs the ids that have a write id in `written_by`.
+    fn note(&self, space: u32, ids: &[BlockId], written_by: &[Option<u32>]) {
         let mut told = self.told.lock();
         for (id, write_id) in ids.iter().zip(written_by) {
             if let Some(write_id) = *write_id {
@@ -237,32 +268,39 @@ impl DeleteLog {
 
     fn obey(&self, shared: &Shared, deleted: &[ListedBlock]) -> u64 {
         let mut by_space: HashMap<u32, Vec<(BlockId, u32)>> = HashMap::new();
-        let (missed_here, now_ms) = (
-            missed_by(shared.config.identity.node),
-            shared.clock.monotonic_ms(),
-        );
-        let mut heard = self.heard.lock();
+        let mut missed: HashMap<(u32, u32), Vec<BlockId>> = HashMap::new();
+        let (mut heard, mut applied) = (self.heard.lock(), self.applied.lock());
+        if applied.len() >= self.limit {
+            applied.clear();
+        }
         for block in deleted {
-            let own_write = (block.write_id == missed_here)
-                .then(|| shared.engine.written_by(block.space, &[block.id], now_ms)[0]);
-            let write_id = own_write.flatten().unwrap_or(block.write_id);
             let deletion = Deletion {
                 space: block.space,
                 id: block.id,
-                write_id,
+                write_id: block.write_id,
             };
             heard.push(deletion, self.limit);
             if shared.engine.holds_durably(block.space, &block.id) {
                 continue;
             }
-            let writes = by_space.entry(block.space).or_default();
-            writes.push((block.id, write_id));
+            if !is_missed_by(shared.config.identity.node, block.write_id) {
+                let writes = by_space.entry(block.space).or_default();
+                writes.push((block.id, block.write_id));
+            } else if applied.insert((block.space, block.id, block.write_id)) {
+                let ids = missed.entry((block.space, block.write_id)).or_default();
+                ids.push(block.id);
+            }
         }
-        drop(heard);
+        drop((heard, applied));
+        // These count as a client's deletes, so that a peer that has copied such a write drops it.
+        let found = missed.iter().flat_map(|((space, missed_by), ids)| {
+            self.delete(shared, (*space, ids), *missed_by, Box::new(|_| ()))
+        });
+        let found = found.filter(|found| *found).count() as u64;
         let dropped = by_space
             .iter()
             .map(|(space, writes)| drop_writes(shared, *space, writes));
-        dropped.sum()
+        found + dropped.sum::<u64>()
     }
 }
 

@@ -36,18 +36,9 @@ pub(crate) fn delete(
     shared
         .rebalance_tombstones
         .note(keys.space, keys.ids, until_ms, now_ms);
-    let mut logged = shared.engine.written_by(keys.space, keys.ids, now_ms);
-    shared.delete_log.note(keys.space, keys.ids, &logged);
-    if keys.argument != 0 {
-        logged.fill(Some(keys.argument));
-        shared.delete_log.note(keys.space, keys.ids, &logged);
-    }
-    let mut found = vec![false; keys.ids.len()];
     let forgotten = SyncWatch::new(context.wakeup());
-    let told = forgotten.callback();
-    shared
-        .engine
-        .delete_logged(keys.space, (keys.ids, &logged), now_ms, &mut found, told);
+    let (blocks, told) = ((keys.space, keys.ids), forgotten.callback());
+    let found = (shared.delete_log).delete(shared, blocks, keys.argument, told);
     // Read the route after the delete. If this node still owns a group now, the group's next owner
     // has not listed it yet, and so cannot have copied the deleted blocks.
     let route = shared.route();

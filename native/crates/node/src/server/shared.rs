@@ -94,7 +94,7 @@ impl Shared {
             regions: RegionBudget::of_node(config.connections_max),
             dropped_spaces: RwLock::default(),
             rebalance_tombstones: RebalanceTombstones::default(),
-            delete_log: DeleteLog::new(engine.take_deletions()),
+            delete_log: DeleteLog::new(engine.take_deletions(), config.identity.node),
             denials: Denials::default(),
             promises: Promises::default(),
             trust: Trust::default(),
