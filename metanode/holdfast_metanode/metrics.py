@@ -87,7 +87,9 @@ METRICS = (
         labels=("redundancy",),
     ),
     Metric("groups_to_move", "gauge", "Groups that wait for rebalancing, counted on each node"),
-    Metric("cache_hit_ratio", "gauge", "The hit rate of all tenants, in about the last hour"),
+    Metric(
+        "cache_hit_ratio", "gauge", "The hit rate of all tenants in about the last hour, or NaN"
+    ),
     # Garbage collection
     Metric("gc_steps", "counter", "Raft commands that the garbage collector proposed"),
     Metric("gc_failures", "counter", "Steps that failed and will be repeated"),
@@ -191,9 +193,8 @@ class MemberCollector(Collector):
             "groups_unreadable": {key: it.groups_lost for key, it in schemes.items()},
             "groups_to_move": int(groups_to_move(cluster_map).sum()),
             "gc_slices_due": sum(1 for _ in islice(due, _DUE_COUNTED_MAX)),
+            "cache_hit_ratio": hit_rates(member, view).get(None, float("nan")),
         }
-        if (hit_rate := hit_rates(member, view).get(None)) is not None:
-            values["cache_hit_ratio"] = hit_rate
         settings = member.config.metrics
         if settings.listen is not None and is_private(settings.listen, settings.token):
             usages = [each.usage for each in heard.values() if each.usage is not None]

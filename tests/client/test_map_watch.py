@@ -47,6 +47,7 @@ class Rig:
         self.native = SimpleNamespace(epoch=1, close=lambda _: None)
         self.last_map = pb.MapReply()
         self.completions = SimpleNamespace(close=lambda: None)
+        self.prompts = SimpleNamespace(close=lambda: None)
         self.limit_warning = SimpleNamespace(check=lambda: None)
         self.renewed: list[int] = []
         self.tenant_renewals = 0

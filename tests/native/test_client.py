@@ -99,7 +99,7 @@ def test_run_answers_the_outcome_of_a_finished_call(client: native.Client) -> No
     assert client.run(GET, SPACE, keys, segments, 0, DEADLINE_MS) == (HIT * 3, {})
 
 
-@pytest.mark.parametrize("kind", [GET, PUT, EXISTS, 6])
+@pytest.mark.parametrize("kind", [GET, PUT, EXISTS, 7])
 def test_a_kind_that_does_not_fit_is_refused(client: native.Client, kind: int) -> None:
     memory = np.zeros((1, BLOCK_BYTES), np.uint8)
     region = whole(native.Region(memory.data), 1) if kind == EXISTS else None

@@ -30,13 +30,20 @@ def worker_digest(worker: Any) -> bytes:
 
 
 def model_digest(model: Any) -> str:
-    """Returns the SHA-256 of the parameters and persistent buffers of a torch module."""
-    tensors = model.state_dict()
+    """Returns the SHA-256 of the parameters and buffers of a torch module.
+
+    Raises Unsupported if they cannot all be read, or if a hook may change what a layer computes.
+    """
+    # Checkpoints leave out tables such as RoPE's. Their other omissions hold scratch indices.
+    tensors = {name: it for name, it in model.named_buffers() if it.is_floating_point()}
+    tensors |= model.state_dict()
     if torch.cuda.is_initialized():
         torch.cuda.synchronize()  # The threads below do not share the engine's stream.
     with ThreadPoolExecutor(_THREADS, thread_name_prefix="holdfast-digest") as pool:
         digests = dict(zip(tensors, pool.map(_tensor_digest, tensors.values()), strict=True))
     for name, layer in model.named_modules():
+        if layer._forward_hooks or layer._forward_pre_hooks:
+            raise Unsupported(f"layer {name} has a forward hook")
         for key, tensor in layer.named_parameters(recurse=False):
             if key.endswith(("weight", "weight_packed")) and not tensor.numel():
                 rows = "".join(map(_tensor_digest, _packed_rows(name, layer, tensor)))

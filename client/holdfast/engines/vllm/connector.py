@@ -219,8 +219,10 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         # saves. So in such an engine, a reset does not release the blocks that are being saved.
         zeroes = self._kv_cache_config.needs_kv_cache_zeroing
         release = None if zeroes else self._scheduler.release_all
+        # Beside other connectors, KV of earlier weights remains until those are reset too.
+        after = self._scheduler.doubt if self._nested else self._scheduler.emptied
         try:
-            patches.watch_resets(gpu_block_pool, release, self._scheduler.emptied)
+            patches.watch_resets(gpu_block_pool, release, after)
         except Unsupported as error:
             self._refuse(str(error))
 
@@ -246,9 +248,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         from holdfast.engines.vllm.model.worker_models import engine_digest
 
         if (engine := patches.calling_engine()) is not None:
-            patches.watch_engine(
-                engine, self._settings.harmless_calls, scheduler.doubt, scheduler.doubt
-            )
+            listeners = scheduler.doubt, scheduler.doubt, scheduler.emptied
+            patches.watch_engine(engine, self._settings.harmless_calls, *listeners)
             digest = partial(engine_digest, weakref.proxy(engine))
             scheduler.weights.launch(digest, loaded_config(self._vllm_config))
 

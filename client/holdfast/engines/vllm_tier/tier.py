@@ -144,7 +144,7 @@ class Tier:
         for no key after a miss, and the `LookupCache` answers for the nodes."""
         if not keys or (handle := self._open_handle()) is None:
             return
-        parts = enumerate(self._rows.names(keys[: self._keys_per_call], self._generation))
+        parts = enumerate(self._rows.names(keys[: self._keys_per_call], self.weights.salt))
         calls = PartCalls(
             [handle.attempt(it, partial(handle.start_lookup, it, not part)) for part, it in parts]
         )

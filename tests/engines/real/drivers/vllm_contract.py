@@ -241,6 +241,7 @@ def tensors() -> Checks:
     from holdfast.engines._identity.tensor_digest import model_digest
     from holdfast.engines.vllm.model.heads import Heads
     from holdfast.engines.vllm.worker.tensors import KvTensors
+    from holdfast.errors import Unsupported
 
     def update(content: Any, rope: Any, cache: Any, slots: Any, *_: Any) -> None:
         if cache.size(2) != content.size(1) + rope.size(2):
@@ -254,12 +255,24 @@ def tensors() -> Checks:
         layer.cpu_linear = lambda rows, *_: rows @ weight.T
         return model_digest(layer)
 
+    def with_table(value: float, *, hooked: bool = False) -> str:
+        layer = torch.nn.Module()
+        layer.register_buffer("cos_sin_cache", torch.full((4,), value), persistent=False)
+        if hooked:
+            layer.register_forward_hook(lambda *_: None)
+        try:
+            return model_digest(layer)
+        except Unsupported:
+            return "refused"
+
     mla = SimpleNamespace(kv_lora_rank=512, qk_rope_head_dim=64, kv_cache_dtype="auto", _k_scale=1)
     mla.impl = SimpleNamespace(do_kv_cache_update=update)
     cache = KvTensors({"mla": torch.zeros(4, 1, 16, 576)}, 4, {"mla": mla}, torch.float32)
     return {
         "MLA canary": (len(cache.canary({"mla": None}, 16, Heads(1))), 64),
         "packed weights": ((packed(1) == packed(1), packed(1) == packed(2)), (True, False)),
+        "tables outside the checkpoint": (len(set(map(with_table, (1.0, 1.0, 2.0)))), 2),
+        "forward hooks": (with_table(1.0, hooked=True), "refused"),
     }
 
 
