@@ -13,8 +13,8 @@ from collections.abc import Callable
 from holdfast_kvstore.runtime.lru import LruCache
 
 _UUIDS_MAX = 65_536
-_OF_CONTENTS = re.compile(r"(.+:)?(content:|(uuid:)?content-)?[0-9a-f]{64,}")
-"""A hash by vLLM or by `MediaNames`, after the name or digest of a LoRA adapter if there is one."""
+_OF_CONTENTS = re.compile(r"([0-9a-f]+:)?(content:|(uuid:)?content-)?[0-9a-f]{64,}")
+"""A hash by vLLM or by `MediaNames`, after the prefix of a LoRA adapter if there is one."""
 
 
 def names_contents(identifier: str) -> bool:
@@ -38,7 +38,7 @@ class MediaNames:
             return None
         key = hashlib.sha256(repr((modality, uuid)).encode()).digest()  # A uuid may be long.
         if data is None:
-            return self._names.get(key) or f"unknown-{uuid}?"
+            return self._names.get(key) or f"unknown-{uuid}"
         name = f"content-{self._digest(modality, data)}"
         self._names.put(key, name if self._names.get(key) in (None, name) else "")
         return name

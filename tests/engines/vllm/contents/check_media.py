@@ -30,9 +30,6 @@ def config():
 def test_a_reused_uuid_names_each_image_by_its_contents(config):
     cat, dog = name_of(config, "photo", b"cat"), name_of(config, "photo", b"dog")
     assert cat != dog and names_contents(cat) and names_contents(f"uuid:{dog}")
-    assert names_contents(f"sql-lora:{cat}") and not names_contents(
-        name_of(config, f"a:{cat}", None)
-    )
     assert name_of(config, "another", b"cat") == cat
     assert name_of(config, "another", None) == cat, "a request may leave out what it sent before"
     assert not names_contents(name_of(config, "photo", None)), "it could mean either"

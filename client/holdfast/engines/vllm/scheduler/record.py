@@ -67,8 +67,11 @@ class Hashing:
         """Returns how many of the request's hashes can identify KV outside of this process."""
         if getattr(request, "resumable", False):
             return 0  # vLLM replaces the last tokens of a streaming session, and their hashes.
+        # With adapters on the vision tower, vLLM puts the adapter's name before an item's.
+        lora = getattr(request, "lora_request", None)
+        prefix = f"{lora.lora_name}:" if lora else ""
         for item in getattr(request, "mm_features", None) or ():
-            if self.counts_media or not names_contents(item.identifier):
+            if self.counts_media or not names_contents(item.identifier.removeprefix(prefix)):
                 return int(max(0, item.mm_position.offset - self.lookahead_tokens) // self.tokens)
         return sys.maxsize
 
