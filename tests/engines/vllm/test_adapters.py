@@ -114,7 +114,11 @@ def threads_take_turns_often() -> Iterator[None]:
 def test_a_request_waits_until_its_adapters_weights_are_known(
     reach: dict[str, Any], tmp_path: Path
 ) -> None:
-    named = {"lora_request": SimpleNamespace(lora_path=str(checkpoint(tmp_path / "adapter")))}
+    named = {
+        "lora_request": SimpleNamespace(
+            lora_name="a", lora_path=str(checkpoint(tmp_path / "adapter"))
+        )
+    }
     prompt = list(range(4 * HASH_TOKENS + 1))
     with StandInEngine(reach, "adapted") as engine:
         engine.until_open()

@@ -203,7 +203,7 @@ def test_blocks_of_a_save_that_was_sent_are_held_until_it_has_ended(
 def test_blocks_of_an_adapter_are_left_behind_too(
     reach: dict[str, Any], stored: str, tmp_path: Path
 ) -> None:
-    adapter = SimpleNamespace(lora_path=str(checkpoint(tmp_path / "adapter")))
+    adapter = SimpleNamespace(lora_name="a", lora_path=str(checkpoint(tmp_path / "adapter")))
     with StandInEngine(reach, stored) as engine:
         engine.until_open()
         for turn in range(3):

@@ -29,7 +29,7 @@ def loads_adapter(engine: StandInEngine, folder: Path) -> dict[str, Any]:
     for worker in engine.workers:
         with worker.side.adapters.loading(str(folder)):
             pass
-    return {"lora_request": SimpleNamespace(lora_path=str(folder))}
+    return {"lora_request": SimpleNamespace(lora_name="a", lora_path=str(folder))}
 
 
 def test_an_adapter_replaced_before_its_first_request_stores_nothing(
@@ -83,7 +83,7 @@ def test_an_adapter_is_pinned_from_a_load_to_the_end_of_its_request(
     reach: dict[str, Any], model: str, tmp_path: Path
 ) -> None:
     path = str(checkpoint(tmp_path / "adapter"))
-    lora = SimpleNamespace(lora_path=path, lora_int_id=1, load_inplace=False)
+    lora = SimpleNamespace(lora_name="a", lora_path=path, lora_int_id=1, load_inplace=False)
 
     def read(asked: Any) -> str:
         pins.was_read(asked, "adapter", from_files=True)
