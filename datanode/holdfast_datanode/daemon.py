@@ -26,6 +26,7 @@ from holdfast_datanode.cluster.old_image import OldImage
 from holdfast_datanode.cluster.trust import SyncState, Trust
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import MIB, DataNodeConfig
+from holdfast_datanode.host.drive import check_unused
 from holdfast_datanode.host.machine_limits import check_memory, log_rdma_ports, serving_limits
 from holdfast_datanode.host.readiness import announce, announce_stop, reserve_address, taking_long
 from holdfast_datanode.identity import DataDirectory, Identity, identity_on_flash
@@ -132,6 +133,8 @@ class DataNode:
         metadata = MembershipClient(config.members, secret, authority)
         parts.callback(metadata.close)
         deadline_ms, on_flash = config.metadata_deadline_ms, identity_on_flash(config.flash.path)
+        if config.flash.path is not None and on_flash is None:
+            check_unused(config.flash.path)
         membership = Membership(metadata, directory, deadline_ms, self._end_with, on_flash=on_flash)
         incarnation = secrets.randbits(63) | 1
         known = membership.identity

@@ -1,6 +1,9 @@
 """A drive says which data node it belongs to."""
 
+import os
 import shutil
+import subprocess
+from contextlib import ExitStack
 
 import pytest
 
@@ -8,6 +11,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.metanode.backups import FILES, check_files, cluster
 from tests.support.metanode.lost_disks import flash_of, state_of
 from tests.support.patience import PATIENT
+from tests.support.privileges import lacking
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -89,3 +93,35 @@ def test_the_drive_of_another_cluster_is_refused():
         shutil.rmtree(state_of(node))
         assert "cluster" in refusal_of(node)
         assert node_ids(local) == [1]
+
+
+def test_a_drive_with_a_signature_behind_its_blank_start_is_refused():
+    with cluster(flash_mib=64) as local:
+        (node,) = local.data_nodes
+        node.stop()
+        with flash_of(node).open("wb") as drive:
+            drive.truncate(64 << 20)
+            drive.seek((64 << 10) + 64)
+            drive.write(b"_BHRfS_M")
+        assert "holds btrfs" in refusal_of(node)
+
+
+@pytest.mark.full
+def test_a_blank_device_is_refused_while_another_program_has_claimed_it(tmp_path):
+    (image := tmp_path / "image").write_bytes(bytes(64 << 20))
+    made = subprocess.run(["losetup", "--find", "--show", image], capture_output=True, text=True)
+    if made.returncode:
+        lacking("needs the right to make a loop device")
+    with ExitStack() as stack, cluster(flash_mib=64) as local:
+        stack.callback(subprocess.run, ["losetup", "--detach", device := made.stdout.strip()])
+        (node,) = local.data_nodes
+        node.stop()
+        flash_of(node).unlink()
+        flash_of(node).symlink_to(device)
+        claim = os.open(device, os.O_RDONLY | os.O_EXCL)
+        try:
+            assert "in use by another process, or is mounted" in refusal_of(node)
+        finally:
+            os.close(claim)
+        node.start()
+        local.wait_for_nodes(1)

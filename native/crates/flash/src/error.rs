@@ -24,7 +24,8 @@ pub enum FlashError {
     },
     /// Another process uses the file or device.
     #[error(
-        "{path} is in use by another process; each data node needs its own flash file or device"
+        "{path} is in use by another process, or is mounted; each data node needs its own flash \
+         file or device"
     )]
     Locked {
         /// The path of the file or device.

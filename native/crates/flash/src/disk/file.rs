@@ -32,13 +32,7 @@ pub fn open_file(path: &Path, bytes: u64) -> Result<DiskFile, FlashError> {
         step,
         source,
     };
-    // Not every file system can bypass the page cache.
-    let opened = match open(path, libc::O_DIRECT) {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(path, 0),
-        opened => opened,
-    };
-    let mut file = opened.map_err(|source| refused("open", source))?;
-    lock(path, &file)?;
+    let mut file = open_exclusively(path)?;
     let kind = file
         .metadata()
         .map_err(|source| refused("look at", source))?;
@@ -62,37 +56,58 @@ pub fn open_file(path: &Path, bytes: u64) -> Result<DiskFile, FlashError> {
     Ok(DiskFile { file, size_bytes })
 }
 
+/// Opens a file or device that nobody else uses. The claim of a killed process can last until the
+/// kernel has finished that process's I/O, so this waits briefly.
+fn open_exclusively(path: &Path) -> Result<File, FlashError> {
+    let until = Instant::now() + LOCK_DEADLINE;
+    loop {
+        // Not every file system can bypass the page cache.
+        let opened = match open(path, libc::O_DIRECT) {
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(path, 0),
+            opened => opened,
+        };
+        let (step, source) = match opened.map(lock) {
+            Ok(Ok(file)) => return Ok(file),
+            Ok(Err(source)) => ("lock", source),
+            Err(source) => ("open", source),
+        };
+        let path = path.to_owned();
+        match source.raw_os_error() {
+            Some(libc::EWOULDBLOCK | libc::EBUSY) if Instant::now() < until => {
+                thread::sleep(LOCK_PAUSE);
+            }
+            Some(libc::EWOULDBLOCK | libc::EBUSY) => return Err(FlashError::Locked { path }),
+            _ => return Err(FlashError::File { path, step, source }),
+        }
+    }
+}
+
+/// With `O_EXCL`, the kernel refuses a device that is mounted or part of an array or a volume
+/// group, also through one of its partitions. It keeps such users out while the device is open.
 fn open(path: &Path, flags: i32) -> io::Result<File> {
+    let is_device = path
+        .metadata()
+        .is_ok_and(|found| found.file_type().is_block_device());
     OpenOptions::new()
         .read(true)
         .write(true)
-        .create(true)
+        .create(!is_device)
         .truncate(false)
         .mode(0o600)
-        .custom_flags(flags)
+        .custom_flags(if is_device {
+            flags | libc::O_EXCL
+        } else {
+            flags
+        })
         .open(path)
 }
 
-/// Locks the file against other processes. The lock of a killed process can last until the kernel
-/// has finished that process's I/O, so this waits briefly.
-fn lock(path: &Path, file: &File) -> Result<(), FlashError> {
-    let until = Instant::now() + LOCK_DEADLINE;
-    loop {
-        // SAFETY: `file` is an open descriptor, and the call takes no pointers.
-        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
-            return Ok(());
-        }
-        let source = io::Error::last_os_error();
-        let path = path.to_owned();
-        match source.raw_os_error() {
-            Some(libc::EINTR) => {}
-            Some(libc::EWOULDBLOCK) if Instant::now() < until => thread::sleep(LOCK_PAUSE),
-            Some(libc::EWOULDBLOCK) => return Err(FlashError::Locked { path }),
-            _ => {
-                let step = "lock";
-                return Err(FlashError::File { path, step, source });
-            }
-        }
+/// Locks the file against other processes, without waiting.
+fn lock(file: File) -> io::Result<File> {
+    // SAFETY: `file` is an open descriptor, and the call takes no pointers.
+    match unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } {
+        0 => Ok(file),
+        _ => Err(io::Error::last_os_error()),
     }
 }
 
