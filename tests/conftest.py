@@ -52,6 +52,7 @@ def _private_context_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """Keeps tests away from the developer's context file, and workers from each other's."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
+        patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("share")))
         patch.delenv("HOLDFAST_CONTEXT", raising=False)
         yield
 

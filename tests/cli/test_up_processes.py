@@ -45,6 +45,7 @@ class Machine:
         self.environment = {
             **{name: text for name, text in os.environ.items() if "HOLDFAST" not in name},
             "XDG_CONFIG_HOME": str(folder / "config"),
+            "XDG_DATA_HOME": str(folder / "share"),
             "TMPDIR": str(self.temporary),
         }
 
@@ -63,6 +64,7 @@ class Machine:
         """A cluster of one data node that has said `until`."""
         log = self._folder / f"up-{len(list(self._folder.glob('up-*')))}.log"
         command = [sys.executable, "-m", "holdfast", "up", "--arena-mib", "16", *options]
+        command += [] if "--data" in options else ["--temporary"]
         with (
             log.open("wb") as output,
             subprocess.Popen(
@@ -242,7 +244,7 @@ def test_a_terminal_that_closes_leaves_nothing(machine: Machine) -> None:
     ours, terminal = os.openpty()
     try:
         process = subprocess.Popen(
-            [sys.executable, "-c", WITH_TERMINAL, "up", "--arena-mib", "16"],
+            [sys.executable, "-c", WITH_TERMINAL, "up", "--temporary", "--arena-mib", "16"],
             env=machine.environment,
             stdin=terminal,
             stdout=terminal,
@@ -306,7 +308,8 @@ def test_what_a_killed_cluster_left_is_removed_by_the_next_one(machine: Machine)
 def test_a_detached_cluster_runs_until_down(machine: Machine) -> None:
     assert "no local cluster is running" in machine.run("down")
     try:
-        assert "`holdfast down` stops" in machine.run("up", "--detach", "--arena", "16MiB")
+        said = machine.run("up", "--detach", "--temporary", "--arena", "16MiB")
+        assert "`holdfast down` stops" in said
         machine.run("status")
         events = [json.loads(line)["event"] for line in machine.run("logs", "data-1").splitlines()]
         assert "ready" in events
@@ -339,8 +342,24 @@ def test_down_keeps_a_data_directory_and_detach_reports_a_failed_start(
     with machine.up(*data) as started:
         said = machine.run("up", "-d", "--arena", "16", *data, status=ExitCode.FAILED)
         assert "already running" in said
+        assert "may hold other" in machine.run("down", "--delete", *data, status=ExitCode.FAILED)
         machine.run("down", *data)
         assert started.process.wait(STOP_S) == 0
     assert "is not running" in machine.run("down")
     assert '"stopped"' in machine.run("logs", "meta-1", "--follow", *data)
     assert (tmp_path / "cluster.secret").read_text() == "a secret that was here before"
+
+
+def test_a_cluster_keeps_its_files_and_its_nodes_until_it_is_deleted(machine: Machine) -> None:
+    (file := machine.temporary / "sales.csv").write_text("Oslo,3\n" * 20_000)
+    try:
+        machine.run("up", "--detach", "--arena", "16MiB", "-n", "2")
+        machine.run("volume", "create", "datasets")
+        machine.run("mv", str(file), "holdfast://datasets/")
+        machine.run("down")
+        assert "starting 2 data nodes" in machine.run("up", "--detach")
+        assert machine.run("cat", "holdfast://datasets/sales.csv").count("Oslo") == 20_000
+    finally:
+        machine.run("down", "--delete")
+    assert not list(Path(machine.environment["XDG_DATA_HOME"]).glob("holdfast/clusters/*"))
+    assert "no local cluster is running" in machine.run("down")

@@ -64,6 +64,11 @@ class ClusterDirectory:
         self._socket_folder: Path | None = None
         self._lock = -1
 
+    @staticmethod
+    def is_temporary(path: Path) -> bool:
+        """Returns whether the cluster in `path` is deleted when it stops."""
+        return (path / _TEMPORARY).exists()
+
     @property
     def secret_path(self) -> Path:
         return self.path / "cluster.secret"
@@ -185,7 +190,7 @@ def _sweep(parent: Path) -> None:
     for folder in parent.glob(f"{_PREFIX}*"):
         with contextlib.suppress(OSError):  # The folder was deleted meanwhile.
             own = folder.lstat().st_uid == os.getuid() and not folder.is_symlink()
-            if not own or not (folder / _TEMPORARY).exists():
+            if not own or not ClusterDirectory.is_temporary(folder):
                 continue
             descriptor = _locked(folder)
             if descriptor is not None:

@@ -16,6 +16,7 @@ import typer
 from holdfast.errors import FailedPrecondition, NotFound
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.background import UpProcess
+from holdfast_cli.commands.running import default_cluster
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import path_option
 from holdfast_cli.output.console import say
@@ -38,11 +39,14 @@ def down(
     context: typer.Context,
     data: Data = None,
     deadline: Annotated[float, time_option("How long to wait for it.", 0.1)] = 120.0,
+    delete: Annotated[
+        bool, typer.Option("--delete", help="Also delete the cluster, with all its data.")
+    ] = False,
 ) -> None:
     """Stop the cluster that `holdfast up` runs on this machine.
 
-    A directory that was passed to `holdfast up --data` is kept; a temporary one is deleted. It is
-    not an error if the cluster has already stopped.
+    Its data is kept for the next `holdfast up`, unless it was started with --temporary. It is not
+    an error if the cluster has already stopped.
 
     Example: [bold]holdfast down[/]
     """
@@ -50,6 +54,15 @@ def down(
     if directory is None:
         say("no local cluster is running")
         return
+    if delete:
+        default_cluster.check_deletable(directory)
+    _stop(directory, deadline)
+    if delete:
+        default_cluster.delete(directory)
+        say(f"deleted {directory}")
+
+
+def _stop(directory: Path, deadline_s: float) -> None:
     with contextlib.closing(UpProcess(directory)) as process:
         pid = process.pid()
         if pid is None:
@@ -61,7 +74,7 @@ def down(
             )
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
-        wait_for(f"the shutdown of process {pid}", lambda: process.pid() is None, deadline)
+        wait_for(f"the shutdown of process {pid}", lambda: process.pid() is None, deadline_s)
     say(f"stopped the cluster in {directory}")
 
 

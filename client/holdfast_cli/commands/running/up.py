@@ -14,7 +14,7 @@ import tomli_w
 import typer
 
 from holdfast import Context
-from holdfast.errors import ConfigInvalid
+from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast.local_cluster import LocalCluster, LocalLayout
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.gateway_kinds import GATEWAYS, left_out
@@ -22,6 +22,7 @@ from holdfast.local_cluster.stop_signals import StopSignals
 from holdfast.local_cluster.supervisor import Supervisor
 from holdfast_cli.background import Detached, UpProcess, hold_lock
 from holdfast_cli.checks.local_layout import changes_of, check_arenas
+from holdfast_cli.commands.running.default_cluster import as_before, default_directory
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import path_option, repeatable
 from holdfast_cli.output.console import inform, say, styled
@@ -50,7 +51,12 @@ Flash = Annotated[
 ]
 Data = Annotated[
     Path | None,
-    path_option("Directory that keeps the cluster across restarts.", show_default="temporary"),
+    path_option(
+        "Directory that keeps the cluster across restarts.", show_default="in ~/.local/share"
+    ),
+]
+Temporary = Annotated[
+    bool, typer.Option("--temporary", help="Delete the cluster and its data when it stops.")
 ]
 Serve = Annotated[
     list[str] | None,
@@ -83,6 +89,7 @@ def up(
     arena_mib: Arena = 1024,
     flash_mib: Flash = None,
     data: Data = None,
+    temporary: Temporary = False,
     tenant: Annotated[str, typer.Option(help="Name of the first tenant.")] = "local",
     rdma_device: Annotated[
         str, typer.Option(help="Serve RDMA on this device; clients must name it too.")
@@ -99,9 +106,9 @@ def up(
 ) -> None:
     """Run a cluster on this machine until Ctrl-C.
 
-    A daemon that exits is restarted, unless it is a data node that was removed. With --data,
-    tenants, spaces and volumes survive a restart; with --flash as well, so do cache blocks. With
-    --detach, the cluster runs until `holdfast down`.
+    A daemon that exits is restarted, unless it is a data node that was removed. Tenants, spaces
+    and volumes survive a restart; with --flash, so do cache blocks. With --detach, the cluster
+    runs until `holdfast down`.
 
     Examples: [bold]holdfast up --detach[/], [bold]holdfast up -n 4 -m 3 --data ~/holdfast[/]
     """
@@ -116,12 +123,22 @@ def up(
         serve=serve or (),
         issuers=[{"url": url} for url in issuers or ()],
     )
+    if temporary and data is not None:
+        raise InvalidArgument("--data keeps the cluster, and --temporary deletes it: pass only one")
+    file = ContextFile(context or connection_of(shared).context_path or Context.default_path())
+    if data is None and not temporary:
+        data = default_directory(file.path)
+        layout = as_before(layout, data, _options_given(shared))
     check_arenas(layout)
     for reason in left_out(serve or ()):
         say(f"left out: {reason}")
-    file = ContextFile(context or connection_of(shared).context_path or Context.default_path())
     _report_running(Context.load(file.path), data)
     _run(layout, data, file, Detached() if detach else None)
+
+
+def _options_given(shared: typer.Context) -> set[str]:
+    sources = {name: shared.get_parameter_source(name) for name in shared.params}
+    return {name for name, source in sources.items() if source and source.name != "DEFAULT"}
 
 
 def _report_running(current: Context, data: Path | None) -> None:
@@ -161,7 +178,9 @@ def _run(
         cleanup.callback(file.restore, keep=data is not None)
         cleanup.callback(cluster.stop)
         if data is None:
-            say("this cluster is temporary: its data is deleted when it stops; --data keeps it")
+            say("this cluster is temporary: its data is deleted when it stops")
+        else:
+            say(f"its data is kept in {cluster.directory}")
         _announce(cluster, file, "Ctrl-C" if detached is None else "`holdfast down`")
         if detached is not None:
             detached.leave_terminal(cluster.directory / "up.log")
