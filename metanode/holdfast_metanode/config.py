@@ -122,9 +122,9 @@ class RaftSection(ConfigSection):
     """Election timeout, randomized up to twice this value. It must be equal on all members."""
     heartbeat_ticks: int = Field(default=1, ge=1, le=50)
     """Interval of the leader's heartbeats. It must be equal on all members."""
-    lease_reads: bool = True
-    """Lets the leader serve reads without asking its followers. Turn it off on all members if a
-    machine's monotonic clock can stand still, as in a paused virtual machine, and while the
+    lease_reads: bool = False
+    """Lets the leader serve reads without asking its followers. Turn it on only if no member's
+    monotonic clock can stand still, as it does in a paused virtual machine, and not while the
     settings above differ between members."""
     compact_entries: int = Field(default=20_000, ge=10, le=10_000_000)
     """Number of log entries after which the state is checkpointed and the log is compacted."""

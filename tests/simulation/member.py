@@ -82,6 +82,8 @@ class SimulatedMember:
         self.is_switched_off = False
         """An operator keeps it from starting."""
         self.set_aside: list[Disk] = []
+        self.lease_reads = True
+        """It takes effect at the next start."""
         self.power_loss = 0.0
         """Probability of losing power at each write."""
         self._life = 0
@@ -110,7 +112,11 @@ class SimulatedMember:
         )
         recovered = recover(log, machine, store, self._initial_voters)
         config = HostConfig(
-            RaftConfig(self.id), TICK_MS, 1_000, SnapshotLimits(40, 1 << 20, 5, 2_000)
+            RaftConfig(self.id),
+            TICK_MS,
+            1_000,
+            SnapshotLimits(40, 1 << 20, 5, 2_000),
+            self.lease_reads,
         )
         self.machine = machine
         self.host = RaftHost(

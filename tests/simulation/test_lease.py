@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from holdfast_kvstore.errors import HoldfastError
+from holdfast_metanode.config import RaftSection
 from holdfast_metanode.raft.requests import LeaderTransfer, Proposal, Read
 from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records
@@ -70,6 +72,24 @@ def test_a_paused_leader_serves_no_stale_read_unless_its_clock_has_stood_still(d
     with leader.machine.view() as view:
         assert view.tenant_number("new") is None
     assert leader.host.may_read_now() == does_clock_stop
+
+
+def test_by_default_a_leader_whose_clock_has_stood_still_serves_no_stale_read():
+    cluster = SimulatedCluster(1, clients=0)
+    for member in cluster.members:
+        member.lease_reads = RaftSection().lease_reads
+    cluster.found()
+    (leader,) = cluster.leading()
+    assert not within(cluster, 1_000, leader.host.may_read_now)
+    leader.pause(5_000)
+    resumes_ms, told = cluster.world.now_ms + 5_000, []
+    assert within(cluster, 4_000, lambda: has_successor(cluster, leader))
+    cluster.world.run_until(resumes_ms - 1)
+    leader.clock.lost_ms = 5_000
+    cluster.wires.split([[leader.id], [it.id for it in cluster.members if it is not leader]])
+    leader.submit(Read(leader.clock.monotonic_ms() + 1_000, told.append))
+    assert within(cluster, 3_000, lambda: bool(told))
+    assert isinstance(told[0], HoldfastError)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])

@@ -73,7 +73,7 @@ class HostConfig:
     tick_ms: int
     inbox_items_max: int
     snapshots: SnapshotLimits
-    lease_reads: bool = True
+    lease_reads: bool = False
 
 
 class RaftHost:
@@ -357,7 +357,9 @@ class RaftHost:
         self.applier.tick(now_ms)
         self.status = self._core.status()
         self._outbox.choose_majority(self.status)
-        if self._core.is_leader and self._are_members_current and self._config.lease_reads:
+        # The only voter has no successor, so its lease is safe whatever its clock does.
+        may_lease = self._config.lease_reads or self._is_alone()
+        if self._core.is_leader and self._are_members_current and may_lease:
             context = self._lease.renewal(self._core.term, now_ms)
             if context is not None:
                 with suppress(LeaderNotReadyError, ProposalDroppedError):
