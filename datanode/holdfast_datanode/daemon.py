@@ -219,6 +219,7 @@ class DataNode:
             found = load_of(node.stats(), durable_only=flash.durable_only)
             marks.note_corruption(found["corrupt"])
             found["connections_max"] = self._limits.connections_max
+            found["is_encrypted"] = bool(self._master_keys)
             found["jobs"], found["is_flash_incomplete"] = self._jobs.report(), trust.is_recovering
             return found | {"flash_mark": marks.mark, "had_corruption": marks.had_corruption}
 

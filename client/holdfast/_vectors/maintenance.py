@@ -16,6 +16,7 @@ import pyarrow as pa
 from holdfast._vectors.dataset import Dataset
 from holdfast._vectors.manifests import manifest_path, newest_first
 from holdfast._vectors.mount import STAGED
+from holdfast._vectors.scratch import private_scratch
 from holdfast._vectors.text import columns_of
 from holdfast._vectors.version import FRAGMENT_ROWS_MAX, INDEX_NAME, METRICS, Version
 
@@ -71,7 +72,7 @@ def compact(dataset: Dataset, version: Version, *, fully: bool) -> None:
 
 def merge(dataset: Dataset, version: Version, fragments: list[int]) -> None:
     """Compacts these fragments. Raises Conflict."""
-    with dataset.change(version.number, may_rebase=True):
+    with private_scratch(dataset.mount), dataset.change(version.number, may_rebase=True):
         dataset.open(version.number).optimize.compact_files(
             target_rows_per_fragment=FRAGMENT_ROWS_MAX,
             excluded_fragment_ids=list(version.fragments.keys() - fragments),
@@ -114,7 +115,7 @@ def _extend(
     dataset: Dataset, version: Version, names: list[str], segments: int, *, fully: bool
 ) -> None:
     merged = segments if fully or segments >= _SEGMENTS_MAX else 0
-    with dataset.change(version.number, may_rebase=True):
+    with private_scratch(dataset.mount), dataset.change(version.number, may_rebase=True):
         optimizer = dataset.open(version.number).optimize
         optimizer.optimize_indices(index_names=names, num_indices_to_merge=merged)
 
@@ -127,7 +128,7 @@ def _rebuild(dataset: Dataset, version: Version, kind: str) -> None:
     """
     mount = dataset.mount
     options: dict[str, Any] = {"num_bits": _QUANTIZED_BITS} if kind == "IVF_RQ" else {}
-    with dataset.change(version.number, may_rebase=True):
+    with private_scratch(dataset.mount), dataset.change(version.number, may_rebase=True):
         source = dataset.open(version.number)
         centroids = _train(source, version)
         built = source.create_index_uncommitted(

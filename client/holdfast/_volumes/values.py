@@ -178,6 +178,8 @@ class VolumeInfo:
     """The progress of a change to `redundancy`, or None. For a snapshot, ask its volume."""
     is_importing: bool = False
     """Whether the import of an export is unfinished. Only `Volume.info` reports it."""
+    is_encrypted: bool = False
+    """Whether the cluster encrypts its data at rest. Only `Volume.info` reports it."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -203,6 +205,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         bool(record.versioning),
         reencoding_of(record),
         UNFINISHED_IMPORT in record.settings.properties,
+        is_encrypted=record.is_encrypted,
     )
 
 

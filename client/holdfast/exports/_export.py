@@ -55,6 +55,7 @@ def export_volume(
     max_age_s: int | None = None,
     full: bool = False,
     adopt: bool = False,
+    plaintext: bool = False,
     progress: Callable[[int], None] = lambda _: None,
 ) -> ExportReport:
     """Exports a snapshot of a volume to `url` as a new state, and deletes states beyond `keep`.
@@ -71,12 +72,13 @@ def export_volume(
         full: Send all data again and trust nothing in the store, as after damage to the export.
         adopt: Continue the export even if it is of another volume, or has changes that a restore
             has undone.
+        plaintext: Begin or adopt an export although the cluster is encrypted and the export is not.
         progress: Is called with the number of bytes read since its previous call.
 
     Raises:
         PermissionDenied: The key has prefixes, or a residency policy forbids exports.
-        FailedPrecondition: The URL is in this cluster or is used for something else, or a
-            concurrent export committed first.
+        FailedPrecondition: The URL is in this cluster or is used for something else, a concurrent
+            export committed first, or `plaintext` is needed.
         Corrupt: A file of the volume is lost, or the export is damaged.
     """
     if keep is not None:
@@ -91,7 +93,10 @@ def export_volume(
         export.expect(max_age_s)
     repository = Repository(url)
     export.check_outside(repository)
-    if (previous := repository.newest()) is None:
+    previous = repository.newest()
+    if not plaintext and (previous is None or adopt):
+        export.check_unencrypted(repository)
+    if previous is None:
         repository.begin()
     else:
         if not adopt:
@@ -149,6 +154,14 @@ class _Export:
             raise FailedPrecondition(
                 f"{repository.url} is in this cluster, and would be lost with it: set "
                 "AWS_ENDPOINT_URL and the credentials to those of another store"
+            )
+
+    def check_unencrypted(self, repository: Repository) -> None:
+        """Raises FailedPrecondition if the export would undo the cluster's encryption."""
+        if self.volume.info().is_encrypted:
+            raise FailedPrecondition(
+                f"the cluster is encrypted, and an export is not: make sure that {repository.url} "
+                "protects it, and then pass --plaintext once"
             )
 
     def check_continues(self, previous: State, url: str) -> None:

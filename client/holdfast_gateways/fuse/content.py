@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-import tempfile
-from typing import IO
 
 from holdfast import FileStat, PinnedFile
 from holdfast_gateways.fuse.overlay import Overlay
 from holdfast_gateways.fuse.read_cache import BLOCK_BYTES, ReadCache
+from holdfast_kvstore.runtime.scratch_file import ScratchFile
 
 
 class StoredContent:
@@ -35,25 +34,30 @@ class StoredContent:
 class LocalContent:
     """A temporary local copy of an open file that was unlinked from the cluster."""
 
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
-        self.size = self.stored_bytes = os.fstat(file.fileno()).st_size
+    def __init__(self, file: ScratchFile) -> None:
+        self.file = file
+        self.size = self.stored_bytes = file.size
 
     @classmethod
     def copy_of(cls, source: StoredContent) -> LocalContent:
-        file = tempfile.TemporaryFile()  # noqa: SIM115
+        file = ScratchFile()
         file.truncate(source.size)
-        content = cls(file)
         for start, end in source.ranges():
             for at in range(start, end, BLOCK_BYTES):
-                content._write(at, source.read(at, min(end, at + BLOCK_BYTES)))
-        return content
+                file.write(at, source.read(at, min(end, at + BLOCK_BYTES)))
+        return cls(file)
 
-    def fileno(self) -> int:
-        return self._file.fileno()
+    @classmethod
+    def from_plaintext(cls, descriptor: int) -> LocalContent:
+        """Takes over the unencrypted copy that a mount of 0.4.0 hands over."""
+        file = ScratchFile()
+        with os.fdopen(descriptor, "rb") as plain:
+            while piece := os.pread(plain.fileno(), BLOCK_BYTES, file.size):
+                file.write(file.size, piece)
+        return cls(file)
 
     def read(self, start: int, end: int) -> bytes:
-        return os.pread(self._file.fileno(), end - start, start)
+        return self.file.read(start, end)
 
     def ranges(self) -> list[tuple[int, int]]:
         """Returns the whole file as one range, because holes are not tracked."""
@@ -62,20 +66,15 @@ class LocalContent:
     def apply(self, overlay: Overlay) -> None:
         size = overlay.size(self.size)
         if overlay.cut is not None:
-            self._file.truncate(min(self.size, overlay.cut))
+            self.file.truncate(min(self.size, overlay.cut))
         for each in overlay.ranges:
             if each.data is not None:
-                self._write(each.start, each.data)
+                self.file.write(each.start, each.data)
                 continue
             for at in range(each.start, end := min(each.end, self.size), BLOCK_BYTES):
-                self._write(at, bytes(min(BLOCK_BYTES, end - at)))
-        self._file.truncate(size)
+                self.file.write(at, bytes(min(BLOCK_BYTES, end - at)))
+        self.file.truncate(size)
         self.size = self.stored_bytes = size
 
     def close(self) -> None:
-        self._file.close()
-
-    def _write(self, offset: int, data: memoryview | bytes | bytearray) -> None:
-        self._file.seek(offset)
-        self._file.write(data)
-        self._file.flush()
+        self.file.close()

@@ -20,6 +20,7 @@ from holdfast_gateways.fuse.open_file import OpenFile
 from holdfast_gateways.fuse.processes import CALLER, sees_results
 from holdfast_gateways.fuse.protocol import failure
 from holdfast_gateways.fuse.tree import Node
+from holdfast_kvstore.runtime.scratch_file import ScratchFile
 from holdfast_native import FuseRequest
 from holdfast_proto import handover_pb2 as pb
 
@@ -341,8 +342,9 @@ class Files:
         for node, file in self._files.items():
             files[file] = saved = state.files.add(node=node.number, is_new=file.is_new)
             if isinstance(content := file.settle(), LocalContent):
-                saved.local = len(descriptors)
-                descriptors.append(content.fileno())
+                saved.scratch.descriptor = len(descriptors)
+                saved.scratch.key, saved.scratch.size = content.file.key, content.size
+                descriptors.append(content.file.fileno())
             else:
                 saved.pinned = self._mount.posix.save_pinned(content.pinned)
                 saved.pinned_entry.CopyFrom(saved_stat(content.pinned.info))
@@ -361,8 +363,11 @@ class Files:
         mount = self._mount
         for saved in state.files:
             content: StoredContent | LocalContent
-            if saved.HasField("local"):
-                content = LocalContent(os.fdopen(descriptors[saved.local], "r+b"))
+            if saved.HasField("scratch"):
+                stored = os.fdopen(descriptors[saved.scratch.descriptor], "r+b")
+                content = LocalContent(ScratchFile(stored, saved.scratch.key, saved.scratch.size))
+            elif saved.HasField("local"):
+                content = LocalContent.from_plaintext(descriptors[saved.local])
             else:
                 pinned = mount.posix.restore_pinned(saved.pinned, restored_stat(saved.pinned_entry))
                 content = StoredContent(pinned, mount.blocks)

@@ -148,6 +148,11 @@ class MemberContext:
         with self.machine.view() as view:
             return view.bootstrapped() and view.cluster().level >= level
 
+    def is_encrypted(self) -> bool:
+        """Whether this member, or a data node that it hears, encrypts its data at rest."""
+        loads = self.detector.loads().values()
+        return self.config.encryption is not None or any(load.is_encrypted for load in loads)
+
     def is_store_nearly_full(self) -> bool:
         """Whether the operator should be warned that the metadata store is filling up."""
         return self._uses_more_than(_STORE_NEARLY_FULL_SHARE)

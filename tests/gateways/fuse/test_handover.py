@@ -281,8 +281,12 @@ def test_the_successor_serves_the_metrics_and_unmounts_at_a_signal(flash_cluster
         address = json.loads(mount.log().splitlines()[0])["listen"]
         mount.replace(f"--metrics-listen={address}")
         (point / "f").touch()
-        with urllib.request.urlopen(f"http://{address}/metrics", timeout=WAIT_S) as scrape:
-            assert 'gateway="mount",operation="create"' in scrape.read().decode()
+
+        def is_counted():  # The mount counts a request after it has responded.
+            with urllib.request.urlopen(f"http://{address}/metrics", timeout=WAIT_S) as scrape:
+                return 'gateway="mount",operation="create"' in scrape.read().decode()
+
+        wait_for("the count", is_counted, WAIT_S)
         mount.process.terminate()
         assert mount.process.wait(WAIT_S) == 0
         assert not point.is_mount()

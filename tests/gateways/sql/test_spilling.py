@@ -118,7 +118,7 @@ def test_a_stop_waits_for_the_removal_of_files_that_has_begun(served, tmp_path):
     for number in range(30_000):
         (folder / str(number)).hardlink_to(folder / "file")
     with (folder / "file").open() as file, running_gateway(served, spill_directory=str(tmp_path)):
-        folder.rename(tmp_path / "holdfast-sql-of-a-killed-worker")
+        folder.rename(tmp_path / "holdfast-private-of-a-killed-worker")
         wait_for(lambda: os.fstat(file.fileno()).st_nlink < 30_000)
     assert not list(tmp_path.iterdir())
 

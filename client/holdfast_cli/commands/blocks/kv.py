@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
@@ -224,12 +224,13 @@ def _stat_cells(index: int, block: BlockStat) -> tuple[object, ...]:
 
 @contextmanager
 def _seekable(file: str) -> Iterator[BinaryIO]:
-    """Opens a file, or standard input for "-". A stream is first copied to a temporary file."""
+    """Opens a file, or standard input for "-". A stream is first copied to memory, because a
+    temporary file would leave it on a disk unencrypted."""
     if file != "-" and expand_home(file).is_file():
         with expand_home(file).open("rb") as content:
             yield content
         return
-    with tempfile.TemporaryFile() as copy:
+    with io.BytesIO() as copy:
         if file == "-":
             shutil.copyfileobj(sys.stdin.buffer, copy)
         else:

@@ -51,6 +51,10 @@ def export(
         bool,
         typer.Option("--adopt", help="Continue the export of another volume, or after a restore."),
     ] = False,
+    plaintext: Annotated[
+        bool,
+        typer.Option("--plaintext", help="Begin an export although the cluster is encrypted."),
+    ] = False,
     forget: Annotated[
         bool,
         typer.Option("--forget", help="Only delete the export's snapshot, and end its reports."),
@@ -77,6 +81,7 @@ def export(
                 max_age_s=max_age,
                 full=full,
                 adopt=adopt,
+                plaintext=plaintext,
                 progress=progress,
             )
     if as_json:

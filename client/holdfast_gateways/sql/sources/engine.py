@@ -12,6 +12,7 @@ import holdfast_native
 from holdfast_gateways.sql import worker_directories
 from holdfast_gateways.sql.protocol import ATTEMPTS, QueryLimits
 from holdfast_gateways.sql.sources.input_files import BUCKET, InputFiles
+from holdfast_kvstore.runtime import private_directories
 from holdfast_kvstore.runtime.lru import LruCache
 
 _SETTINGS = {
@@ -44,11 +45,11 @@ class Engine:
         self.chunks: LruCache[object, bytes] = LruCache(0)
         try:
             root = worker_directories.root_on_disk(limits.spill_directory)
-            directory = worker_directories.claim(root)
+            directory = private_directories.claim(root)
         except OSError as error:
             _LOG.warning("statements cannot spill to disk: check --spill-dir", reason=str(error))
             self.can_spill = False
-            directory = worker_directories.claim(worker_directories.IN_MEMORY)
+            directory = private_directories.claim(private_directories.IN_MEMORY)
         self.files = InputFiles(directory / "input")
         (spill := directory / "spill").mkdir()
         # Choose the spill directory through TMPDIR. A session's own setting for it is reset when

@@ -190,6 +190,7 @@ class NamespaceService(NamespaceServicer):
             volume.audit = audit_level(view.reader, volume)
             describe_reencoding(view.reader, volume)
             volume.export_forbidden_by = export_forbidden_by(view.reader, volume)
+            volume.is_encrypted = self._member.is_encrypted()
             return redact_volume(caller, volume)
 
     @not_audited

@@ -133,11 +133,15 @@ spec:
             - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
             {{- if eq $protocol "sql" }}
             - {name: spill, mountPath: /var/tmp}
+            {{- else if eq $protocol "vectors" }}
+            - {name: scratch, mountPath: /dev/shm}
             {{- end }}
             {{- include "holdfast.lastMounts" $pods | nindent 12 }}
       volumes:
         {{- if eq $protocol "sql" }}
         - {name: spill, emptyDir: {}}
+        {{- else if eq $protocol "vectors" }}
+        - {name: scratch, emptyDir: {medium: Memory}}
         {{- end }}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
         {{- include "holdfast.lastVolumes" $pods | nindent 8 }}
