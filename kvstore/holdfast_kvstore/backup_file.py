@@ -46,6 +46,12 @@ def created(path: Path, scratch: Path) -> Iterator[BinaryIO]:
     sync(path.parent)
 
 
+def file_system_of(folder: Path) -> str:
+    """Returns a name for the file system of a folder, which differs between machines."""
+    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return f"{boot_id}:{folder.stat().st_dev}"
+
+
 def verify(file: BinaryIO, path: Path) -> BackupManifest:
     """Checks a whole backup, and leaves `file` at the start of its content.
 

@@ -44,6 +44,7 @@ from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
 from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
 from holdfast_metanode.cluster.survey import Survey
+from holdfast_metanode.cluster.tenant_gate import TenantGate
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
@@ -235,7 +236,8 @@ class Metanode:
     async def start(self) -> None:
         """Starts the server and all jobs. Raises FailedPrecondition if it cannot listen."""
         member = self._context()
-        self._server = Server(member, self._tls, self._requests, self._key_uses)
+        gate = TenantGate(member)
+        self._server = Server(member, self._tls, self._requests, self._key_uses, gate)
         self.address = self._server.address
         collector, publisher = Collector(member), EventPublisher(member)
         self._metrics = self._serve_metrics(member, ChainMap(publisher.counts, collector.counts))
@@ -250,6 +252,7 @@ class Metanode:
         self._spawn(enrollment.run())
         self._spawn(Survey(member, self._channels).run())
         self._spawn(watch_health(member))
+        self._spawn(gate.run())
         self._spawn(member.leadership.run(member.jobs))
         self._spawn(Reconciler(member, member.leadership, self.address).run())
         self._audit_writer = AuditWriter(member, self._channels)

@@ -197,6 +197,29 @@ def test_one_command_revokes_the_keys_that_a_restore_brought_back(tmp_path):
                 volumes(revoked)
 
 
+def test_restored_keys_are_off_until_an_operator_has_chosen(tmp_path):
+    with cluster() as local:
+
+        def volumes(key, timeouts=PATIENT):
+            with holdfast.connect(local.address, key=key, timeouts=timeouts) as it:
+                return list(it.volumes())
+
+        with local.connect(timeouts=PATIENT) as client:
+            leaked = client.keys.create()
+            local.admin.backups.create(tmp_path / "backup")
+            client.keys.revoke(leaked.id)
+        restore(local, tmp_path / "backup", keep_keys=False)
+        with pytest.raises(holdfast.HoldfastError, match="its keys are off"):
+            volumes(leaked.token, holdfast.Timeouts(metadata_s=1))
+        with pytest.raises(holdfast.FailedPrecondition, match="backup keep-keys"):
+            local.admin.backups.finish_recovery()
+        _, api_key = run(local, "backup", "revoke-keys", "--yes").split()
+        assert volumes(api_key) == []
+        with pytest.raises(holdfast.Unauthenticated):
+            volumes(leaked.token)
+        assert not local.admin.backups.finish_recovery().is_recovering
+
+
 @pytest.fixture
 def small_disk(tmp_path):
     """It has room for many backups of a small state, but not for the log at its longest."""

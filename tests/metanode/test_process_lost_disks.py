@@ -228,6 +228,7 @@ def recover_from(local, state):
     member.start()
     wait_until("the reports", lambda: not local.admin.status().recovery.awaits_nodes)
     local.wait_for_nodes(1)
+    run(local, "backup", "keep-keys", "--yes")
 
 
 @pytest.mark.full
@@ -252,6 +253,40 @@ def test_an_old_image_of_the_only_member_deletes_nothing(tmp_path):
         recover_from(local, tmp_path / "new")
         with local.connect(timeouts=PATIENT) as client:
             check_files(client.volume("data"))
+
+
+@pytest.mark.full
+def test_an_old_image_answers_no_tenant_until_an_operator_accepts_it(tmp_path):
+    with cluster(down_after_ms=60_000) as local:
+        (member,), (node,) = local.members, local.data_nodes
+
+        def latest(timeouts):
+            with local.connect(timeouts=timeouts) as client:
+                return client.volume("data").get("latest")
+
+        with local.connect(timeouts=PATIENT) as client:
+            volume = client.volume("data", create=True)
+            volume.put("latest", b"first")
+            with paused(member):
+                shutil.copytree(state_of(member), tmp_path / "old")
+            volume.put("latest", b"second")
+            volume.batch.put(FILES)
+        wait_for_scans(local, 2_000)
+        node.pause()
+        member.stop()
+        shutil.rmtree(state_of(member))
+        shutil.move(tmp_path / "old", state_of(member))
+        member.start()
+        local.wait_for_members()
+        with pytest.raises(holdfast.HoldfastError, match="first hears the data nodes"):
+            latest(holdfast.Timeouts(metadata_s=2))
+        node.resume()
+        wait_until("the alarm", lambda: {"metadata_rolled_back", "keys_off"} <= problems(local))
+        wait_until("the reports", lambda: not local.admin.status().recovery.awaits_nodes)
+        with pytest.raises(holdfast.HoldfastError, match="is an old image"):
+            latest(holdfast.Timeouts(metadata_s=2))
+        run(local, "backup", "finish", "--yes", "--keep-keys")
+        assert latest(PATIENT) == b"first"
 
 
 @pytest.mark.full

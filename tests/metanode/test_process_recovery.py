@@ -89,6 +89,7 @@ def test_survivor_that_lagged_carries_the_cluster_on(tmp_path: Path) -> None:
         assert [tenant.name for tenant in local.admin.list_tenants()] == [local.tenant]
         local.wait_for_nodes(3)
         assert [daemon.pid for daemon in local.data_nodes] == nodes
+        local.admin.backups.keep_restored_keys()
 
         check_blocks(kept, 0, COUNT)
         with local.connect(timeouts=PATIENT) as anew:

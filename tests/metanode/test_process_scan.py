@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import shutil
+import tempfile
 
 import pytest
 
@@ -177,7 +178,13 @@ def test_backups_are_taken_on_schedule_pruned_and_missed(tmp_path):
         (folder / "monday.hfb").write_text("the operator's own")
         first = min(wait_for("a backup", lambda: list(folder.glob("holdfast-*.hfb")), 30))
         wait_for("its removal", lambda: not first.exists(), 60)
-        wait_for("no problems", lambda: not {"backup", "backup_failed"} & problems(local), 30)
+        wait_for("no failure", lambda: "backup_failed" not in problems(local), 30)
+        local.admin.backups.create(tmp_path / "beside.hfb")
+        assert all(it.is_beside_metadata for it in local.admin.status().backups)
+        assert "would be lost with it" in run(local, "status")
+        with tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
+            local.admin.backups.create(f"{elsewhere}/backup.hfb")
+            wait_for("no problems", lambda: "backup" not in problems(local), 30)
         assert (folder / "monday.hfb").exists()
         member.stop()
         restore(local, max(folder.glob("holdfast-*.hfb")))

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
+import holdfast
 import holdfast_native as native
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.errors import Corrupt
@@ -154,6 +155,8 @@ def test_a_cluster_is_encrypted_by_replacing_its_members(tmp_path):
         subprocess.run([sys.executable, "-m", "holdfast", *recover], check=True, timeout=120)
         added.start()
         assert members.leader() is added
+        with holdfast.AdminClient(added.address, members.secret, PATIENT.metadata_s) as admin:
+            admin.backups.keep_restored_keys()
         assert spaces_at(members, added) == names
 
 

@@ -109,6 +109,7 @@ def test_a_plain_copy_from_before_the_upgrade_restores(tmp_path, commit):
         local.wait_for_members()
         wait_for("the reports", lambda: not local.admin.status().recovery.awaits_nodes, 90)
         local.wait_for_nodes(len(local.data_nodes))
+        local.admin.backups.keep_restored_keys()
         check_whole(local)
 
 

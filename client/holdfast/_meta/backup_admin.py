@@ -38,7 +38,11 @@ class BackupAdmin:
             raise AlreadyExists(f"{target} exists: choose another name, or remove it")
         if not 0 < keep_s < 2**63:
             raise InvalidArgument("a backup can be kept for one second to ten years")
-        backup = self._call(methods.CREATE_BACKUP, pb.CreateBackupRequest(keep_s=keep_s))
+        if not target.parent.is_dir():
+            raise InvalidArgument(f"cannot write {target}: {target.parent} is not a directory")
+        file_system = backup_file.file_system_of(target.parent)
+        request = pb.CreateBackupRequest(keep_s=keep_s, file_system=file_system)
+        backup = self._call(methods.CREATE_BACKUP, request)
         try:
             with backup_file.created(target, target.parent) as file:
                 return self._download(backup.id, file)
@@ -53,9 +57,16 @@ class BackupAdmin:
         """Lets the cluster delete the data that only this backup refers to."""
         return self._call(methods.RELEASE_BACKUP, pb.ReleaseBackupRequest(id=backup_id))
 
-    def finish_recovery(self) -> pb.RecoveryRecord:
-        """Ends recovery mode. If recovery is still waiting for data nodes, ends only that wait."""
-        return self._call(methods.FINISH_RECOVERY, pb.FinishRecoveryRequest())
+    def finish_recovery(self, *, keep_keys: bool = False) -> pb.RecoveryRecord:
+        """Ends recovery mode. If recovery is still waiting for data nodes, ends only that wait.
+
+        Raises FailedPrecondition unless `keep_keys` is set or `keep_restored_keys` was called.
+        """
+        return self._call(methods.FINISH_RECOVERY, pb.FinishRecoveryRequest(keep_keys=keep_keys))
+
+    def keep_restored_keys(self) -> pb.RecoveryRecord:
+        """Vouches for the keys that a cluster in recovery mode has now, which lets it serve."""
+        return self._call(methods.KEEP_RESTORED_KEYS, pb.KeepRestoredKeysRequest())
 
     def revoke_restored_keys(self) -> pb.RecoveryRecord:
         """Revokes every access key that the last restore brought back. API keys stay."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from holdfast_kvstore.backup_file import file_system_of
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state import levels
 
 
 def reserve_bytes(member: MemberContext) -> int:
@@ -26,3 +28,9 @@ def check_backup_fits(member: MemberContext, folder: Path, copies: int) -> None:
             f"{folder} on member {member.config.member.id} has {free >> 20} MiB free, and a backup "
             f"needs {needed >> 20} MiB{kept}"
         )
+
+
+def is_beside_metadata(member: MemberContext, file_system: str) -> bool:
+    """Returns whether a backup on `file_system` would be lost with this member's data."""
+    is_same = file_system == file_system_of(member.config.member.data)
+    return is_same and member.has_level(levels.RESTORED_KEYS)

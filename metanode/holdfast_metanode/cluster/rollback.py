@@ -7,7 +7,7 @@ import structlog
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import history, levels
-from holdfast_metanode.state.recovery import is_recovering, recovery_of
+from holdfast_metanode.state.recovery import KEY_CHOICE, awaits_operator, is_recovering, recovery_of
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.members_pb2 import Witness
@@ -80,13 +80,20 @@ async def begin_recovery(member: MemberContext, generation: int, cause: str) -> 
 
 
 def report_rollback(member: MemberContext) -> None:
-    """Shows why the cluster has entered recovery mode by itself, for as long as that lasts."""
+    """Shows why the cluster has entered recovery mode by itself, and why it serves no tenant."""
     with member.machine.view() as view:
         record = recovery_of(view.reader)
     member.problems.update(
         "metadata_rolled_back",
         f"the metadata is older than it should be, so nothing is deleted: {record.cause}",
-        'see "Old disk images" in docs/operations/metadata.md before `holdfast backup finish`',
+        'choose a state, as "Old disk images" in docs/operations/metadata.md describes',
         exists=record.is_recovering and bool(record.cause),
+        is_urgent=True,
+    )
+    member.problems.update(
+        "keys_off",
+        "no tenant is served, because the metadata may have keys that were revoked",
+        f"once this is the right state, {KEY_CHOICE}",
+        exists=awaits_operator(record),
         is_urgent=True,
     )

@@ -13,7 +13,7 @@ import structlog
 from holdfast_kvstore import backup_file
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.cluster.disk_room import check_backup_fits
+from holdfast_metanode.cluster.disk_room import check_backup_fits, is_beside_metadata
 from holdfast_metanode.cluster.restore import export_state
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.backups import kept_backups
@@ -89,6 +89,8 @@ class BackupSchedule:
             await asyncio.to_thread(self._check_room, directory)
             begin = RecoveryCommand(begin_backup_keep_ms=self._settings.keep_s * 1000)
             begin.member = member.config.member.id
+            file_system = backup_file.file_system_of(directory)
+            begin.is_beside_metadata = is_beside_metadata(member, file_system)
             backup = await self._propose(begin)
             taken = datetime.fromtimestamp(backup.created_at_ms / 1000, UTC).strftime(_TIME)
             path = directory / f"holdfast-{cluster}-{taken}-{backup.id}.hfb"
@@ -121,7 +123,8 @@ class BackupSchedule:
 
     def _report_age(self, backups: list[BackupRecord], *, has_data: bool) -> None:
         member, is_scheduled = self._member, self._settings.directory is not None
-        newest_ms = max((it.created_at_ms for it in backups if it.sealed), default=0)
+        sealed = [it for it in backups if it.sealed]
+        newest_ms = max((it.created_at_ms for it in sealed if not it.is_beside_metadata), default=0)
         age_s = (member.clock.unix_ms() - newest_ms) // 1000
         age_s_max = 2 * self._settings.interval_s + 1 if is_scheduled else _UNSCHEDULED_AGE_S_MAX
         if not has_data or member.config.temporary or age_s <= age_s_max:
@@ -133,6 +136,9 @@ class BackupSchedule:
         advice = "set `backup.directory` on the metadata nodes, or run `holdfast backup create`"
         if not member.has_level(levels.RECOVERY):
             advice = f"finish the upgrade, because backups need feature level {levels.RECOVERY}"
+        elif sealed and sealed[-1].is_beside_metadata:
+            found += f"; backup {sealed[-1].id} is on its file system, and would be lost with it"
+            advice = "put `backup.directory` on another disk, or run `holdfast backup create` there"
         elif is_scheduled:
             advice = "see the leader's log, or run `holdfast backup create`"
         member.problems.report("backup", found, advice)

@@ -8,6 +8,7 @@ from holdfast_kvstore.errors import FailedPrecondition, HoldfastError
 from holdfast_kvstore.runtime.request_metrics import RequestMetrics
 from holdfast_kvstore.security.reloading import Reloading
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.tenant_gate import TenantGate
 from holdfast_metanode.raft.channels import TlsFiles
 from holdfast_metanode.server.framed import FramedServer
 from holdfast_metanode.server.grpc_server import GrpcServer
@@ -29,6 +30,7 @@ class Server:
         tls: Reloading[TlsFiles] | None,
         metrics: RequestMetrics,
         key_uses: KeyUses,
+        gate: TenantGate,
     ) -> None:
         self._member = member
         listen = member.config.member.listen
@@ -41,7 +43,7 @@ class Server:
             ) from error
         host, _, port = member.config.reached_at.rpartition(":")
         self.address = f"{host}:{sockets[0].getsockname()[1] if port == '0' else port}"
-        routes, dispatcher = routes_of(member), Dispatcher(member, metrics, key_uses)
+        routes, dispatcher = routes_of(member), Dispatcher(member, metrics, key_uses, gate)
         key_pair = None if tls is None else lambda: tls.current().key_pair
         context = None if tls is None else lambda: tls.current().server_context
         writes = WriteQueue(member, dispatcher, routes[WRITE])

@@ -59,7 +59,7 @@ def enter_recovery(change: Change, now_ms: int, level: int, cause: str = "") -> 
     if not record.awaits_nodes:
         record.map_epoch, record.state_of_ms = change.epoch(), change.counters().now_ms
     record.restored_at_ms, record.is_recovering, record.awaits_nodes = now_ms, True, True
-    record.cause = cause
+    record.cause, record.is_accepted = cause, False
     recovery.put_recovery(writer, record)
     counters = change.counters()
     counters.view_version += EPOCHS_SKIPPED

@@ -40,6 +40,8 @@ TOPIC_TABLES = DISK_FAULTS
 """Adds topics that are kept as tables."""
 PROMPTS = 11
 """Adds the counts of prompts, from which hit rates are computed."""
+RESTORED_KEYS = PROMPTS
+"""Adds the operator's choice on the keys of a restored state, and the place of each backup."""
 
 LEVEL_MAX = PROMPTS
 """The highest level that this build supports. Each command carries the level that it needs."""

@@ -9,6 +9,10 @@ from holdfast_proto.recovery_pb2 import RecoveryRecord
 
 POSITIONS_GAP = 10**12
 """How many inode numbers, offsets and change positions (so versions and ETags) a restore skips."""
+KEY_CHOICE = (
+    "replace all keys with `holdfast backup revoke-keys`, or vouch for them with `holdfast backup "
+    "keep-keys`"
+)
 
 
 def recovery_of(reader: Reader) -> RecoveryRecord:
@@ -24,6 +28,12 @@ def put_recovery(writer: Writer, record: RecoveryRecord) -> None:
 def is_recovering(reader: Reader) -> bool:
     """Returns whether the cluster is in recovery mode."""
     return recovery_of(reader).is_recovering
+
+
+def awaits_operator(record: RecoveryRecord) -> bool:
+    """Returns whether tenants are refused, because no operator has accepted a state that has
+    forgotten changes. Its files may have been replaced, and its keys revoked."""
+    return record.is_recovering and not record.is_accepted
 
 
 def first_position(reader: Reader) -> int:

@@ -182,6 +182,7 @@ def _recover(scene: Scene, random: Random, intact: holdfast.DaemonProcess) -> No
 
 def _finish(scene: Scene) -> None:
     scene.heal(members=1)
+    _run(scene, "backup", "keep-keys", "--yes")
     scene.verify()
     _run(scene, "backup", "finish", "--yes")
     scene.hold(_DELETION_S / 2)

@@ -78,6 +78,7 @@ class Backup:
         admin, sharing = scene.home.admin, scene.cluster.sharing(REPLICATED)
         scene.until("not_healed", lambda: admin.status().recovery.awaits_nodes and "no placement")
         scene.heal(scene.home)
+        admin.backups.keep_restored_keys()
         scene.until("not_healed", lambda: sharing.status().problem)
 
     def _promote_replicas(self, scene: Scene) -> None:

@@ -25,7 +25,7 @@ def run(local, *arguments, status=0):
     return " ".join(run_command(os.environ | access, *arguments, status=status).split())
 
 
-def restore(local, backup, *, restart_nodes=False):
+def restore(local, backup, *, restart_nodes=False, keep_keys=True):
     member = local.members[0]
     member.kill()
     shutil.rmtree(member.config_path.parent / "state")
@@ -38,6 +38,8 @@ def restore(local, backup, *, restart_nodes=False):
     local.wait_for_members()
     wait_for("the reports", lambda: not local.admin.status().recovery.awaits_nodes, 90)
     local.wait_for_nodes(len(local.data_nodes))
+    if keep_keys:
+        local.admin.backups.keep_restored_keys()
 
 
 def problems(local):

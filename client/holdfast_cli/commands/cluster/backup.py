@@ -23,6 +23,11 @@ from holdfast_proto.recovery_pb2 import BackupRecord
 app = typer.Typer(help="Back up and restore the metadata (operators).")
 
 File = Annotated[Path, typer.Argument(help="The backup file.")]
+KeepKeys = Annotated[
+    bool, typer.Option("--keep-keys", help="Vouch for the keys, as `backup keep-keys` does.")
+]
+_KEY_CHOICE = "run `holdfast backup revoke-keys` or `holdfast backup keep-keys`"
+NEXT_STEPS = f"start it, {_KEY_CHOICE}, and then `holdfast backup finish`"
 
 
 @app.command("create")
@@ -61,6 +66,7 @@ def list_backups(context: typer.Context, as_json: AsJson = False) -> None:
 
 def _cells(it: BackupRecord) -> tuple[object, ...]:
     place = f"on member {it.member}" if it.member else "downloaded"
+    place += ", on the metadata's disk" * it.is_beside_metadata
     times = human_time(it.created_at_ms), human_time(it.expires_at_ms)
     return it.id, *times, human_bytes(it.held_bytes), place if it.sealed else "incomplete"
 
@@ -100,9 +106,8 @@ def restore(file: File, config: Config, force: ForceYes = False) -> None:
         manifest = backup_file.verify(opened, file)
         say(
             f"backup {manifest.id} of cluster {manifest.cluster_id.hex()} was taken at "
-            f"{human_time(manifest.created_at_ms)}. Later changes will be lost, and keys that were "
-            "revoked since will be valid again. Never start the other members from their data "
-            "directories again."
+            f"{human_time(manifest.created_at_ms)}. Later changes will be lost. Never start the "
+            "other members from their data directories again."
         )
         if manifest.expires_at_ms < time.time() * 1000:
             say(
@@ -113,11 +118,11 @@ def restore(file: File, config: Config, force: ForceYes = False) -> None:
         replaced = restore_member(member, manifest, opened)
     if replaced is not None:
         say(f"the member's former log and state are in {replaced}")
-    say(f"restored member {member.member.id}: start it, then run `holdfast backup finish`")
+    say(f"restored member {member.member.id}: {NEXT_STEPS}")
 
 
 @app.command("finish")
-def finish(context: typer.Context, yes: LongYes = False) -> None:
+def finish(context: typer.Context, yes: LongYes = False, keep_keys: KeepKeys = False) -> None:
     """Report the lost and the orphaned data of a restored cluster, and end its recovery mode.
 
     Example: [bold]holdfast backup finish[/]
@@ -126,6 +131,8 @@ def finish(context: typer.Context, yes: LongYes = False) -> None:
         found = admin.status()
         if not found.recovery.is_recovering:
             raise FailedPrecondition("the cluster is not in recovery mode")
+        if not (found.recovery.is_accepted or found.recovery.awaits_nodes or keep_keys):
+            raise FailedPrecondition(f"the metadata may have revoked keys: first {_KEY_CHOICE}")
         for line in recovery_lines(found):
             say(line)
         if absent := [str(node.id) for node in found.nodes if not is_responsive(node)]:
@@ -139,10 +146,27 @@ def finish(context: typer.Context, yes: LongYes = False) -> None:
                 "Resume garbage collection, and delete the chunks and spaces that are orphaned?"
             )
         confirm_unless(yes, question)
-        if admin.backups.finish_recovery().is_recovering:
-            say("the cluster serves in recovery mode: run this again to end it")
+        if admin.backups.finish_recovery(keep_keys=keep_keys).is_recovering:
+            say("the cluster is in recovery mode: run this again to end it")
         else:
             say("recovery mode has ended")
+
+
+@app.command("keep-keys")
+def keep_restored_keys(context: typer.Context, yes: LongYes = False) -> None:
+    """Let a cluster in recovery mode serve, with all the keys and roles that it has.
+
+    Keys that were revoked after the backup work again, and so do tenants that were suspended.
+
+    Example: [bold]holdfast backup keep-keys[/]
+    """
+    with connection_of(context).admin() as admin:
+        if not (recovery := admin.status().recovery).is_recovering:
+            raise FailedPrecondition("the cluster is not in recovery mode")
+        since = human_time(recovery.state_of_ms)
+        confirm_unless(yes, f"Let all keys work that were valid at {since}, even if revoked since?")
+        admin.backups.keep_restored_keys()
+    say("the cluster serves in recovery mode: check your files, then run `holdfast backup finish`")
 
 
 @app.command("revoke-keys")
@@ -150,7 +174,7 @@ def revoke_keys(context: typer.Context, yes: LongYes = False) -> None:
     """Revoke every key that a restore brought back, and print each tenant's new API key.
 
     A restored cluster cannot know which keys were revoked after the backup. The backup's roles are
-    deleted too.
+    deleted too. A cluster in recovery mode serves again afterwards.
 
     Example: [bold]holdfast backup revoke-keys[/]
     """
@@ -161,11 +185,13 @@ def revoke_keys(context: typer.Context, yes: LongYes = False) -> None:
             if tenant.number <= restored.tenant_last:
                 say(f"{tenant.name} {admin.rotate_key(tenant.name).api_key}")
                 admin.revoke_old_keys(tenant.name)
+        if restored.is_recovering:
+            admin.backups.keep_restored_keys()
 
 
 def backup_values(backup: BackupRecord) -> dict[str, int]:
     """Returns a backup as JSON values."""
-    names = ("id", "created_at_ms", "expires_at_ms", "held_bytes", "member")
+    names = ("id", "created_at_ms", "expires_at_ms", "held_bytes", "member", "is_beside_metadata")
     return {name: getattr(backup, name) for name in names} | {"complete": bool(backup.sealed)}
 
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from holdfast_cli.commands.cluster.backup import NEXT_STEPS
 from holdfast_cli.commands.cluster.status import are_members_reachable, confirmed_status
 from holdfast_cli.commands.running.daemons import Config
 from holdfast_cli.connection import connection_of
@@ -136,7 +137,7 @@ def recover(config: Config, force: ForceYes = False) -> None:
     )
     confirm_unless(force, f"Make member {member.member.id} the only member?")
     make_only_member(member)
-    say(f"member {member.member.id} is now the only member: start it, then add new members")
+    say(f"member {member.member.id} is now the only member: {NEXT_STEPS}; then add new members")
 
 
 def _show(members: Sequence[pb.MemberStatus]) -> None:

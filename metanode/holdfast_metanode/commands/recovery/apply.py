@@ -12,13 +12,15 @@ from holdfast_metanode.commands.tenants.access_keys import retire
 from holdfast_metanode.state import access, alone, backups, flash_marks, levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
-from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand, Rollback
+from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand, RecoveryRecord, Rollback
 
 _BACKUPS_MAX = 256
 _STEPS_OF_LEVEL_10 = ("begin_recovery", "approve_orphans", "relocate", "end_search")
 
 
 def _level(command: RecoveryCommand) -> int:
+    if command.accept or command.is_beside_metadata:
+        return levels.RESTORED_KEYS
     is_new = command.WhichOneof("step") in _STEPS_OF_LEVEL_10
     return levels.DISK_FAULTS if is_new else levels.RECOVERY
 
@@ -31,6 +33,8 @@ def apply(change: Change, command: RecoveryCommand) -> records.Result:
             resume(change, command.resume)
         case "finish":
             _finish(change)
+        case "accept":
+            _accept(change)
         case "begin_recovery":
             _begin_recovery(change, command.begin_recovery)
         case "approve_orphans":
@@ -65,7 +69,7 @@ def _change_backup(change: Change, command: RecoveryCommand) -> BackupRecord:
         table.serial += 1
         backup = table.backups.add(id=table.serial, created_at_ms=change.now_ms)
         backup.expires_at_ms = change.now_ms + command.begin_backup_keep_ms
-        backup.member = command.member
+        backup.member, backup.is_beside_metadata = command.member, command.is_beside_metadata
     elif wanted not in kept:
         raise NotFound(f"backup {wanted} is not kept: see `holdfast backup list`")
     elif command.seal_backup:
@@ -78,10 +82,21 @@ def _change_backup(change: Change, command: RecoveryCommand) -> BackupRecord:
     return backup
 
 
-def _finish(change: Change) -> None:
+def _current_recovery(change: Change) -> RecoveryRecord:
     record = recovery.recovery_of(change.reader)
     if not record.is_recovering:
         raise FailedPrecondition("the cluster is not in recovery mode")
+    return record
+
+
+def _accept(change: Change) -> None:
+    record = _current_recovery(change)
+    record.is_accepted = True
+    recovery.put_recovery(change.writer, record)
+
+
+def _finish(change: Change) -> None:
+    record = _current_recovery(change)
     record.is_recovering = False
     if change.cluster().level >= levels.DISK_FAULTS:
         record.approved_epoch = change.epoch()

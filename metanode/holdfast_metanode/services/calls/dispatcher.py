@@ -46,6 +46,7 @@ from holdfast_metanode.audit.call import CALL, AuditCall
 from holdfast_metanode.audit.rules import AuditRule, rule_of
 from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.tenant_gate import TenantGate
 from holdfast_metanode.connection import Connection
 from holdfast_metanode.services.calls.key_uses import KeyUses
 from holdfast_metanode.services.calls.refusals import claim, count_event
@@ -53,6 +54,8 @@ from holdfast_proto.audit_pb2 import AuditRecord
 
 _LOG = structlog.get_logger("services")
 _TENANT_SERVICES = ("Tenancy", "Namespace", "Sites", "Streams", "Triggers", "TenantAudit", "Roles")
+_GATED_SERVICES = frozenset((*_TENANT_SERVICES, "TokenExchange", "SiteLink"))
+"""The services that answer from tenants' keys and data, and therefore pass the `TenantGate`."""
 _TOKEN_OF_SERVICE = {
     "Admin": ADMIN_TOKEN,
     "AdminAudit": ADMIN_TOKEN,
@@ -122,7 +125,10 @@ class Route:
 class Dispatcher:
     """Runs calls. Its methods take and return serialized messages, and raise only HoldfastError."""
 
-    def __init__(self, member: MemberContext, metrics: RequestMetrics, key_uses: KeyUses) -> None:
+    def __init__(
+        self, member: MemberContext, metrics: RequestMetrics, key_uses: KeyUses, gate: TenantGate
+    ) -> None:
+        self._gate = gate
         self._member = member
         self._metrics = metrics
         self._key_uses = key_uses
@@ -212,6 +218,8 @@ class Dispatcher:
                 f"the request to {route.path} has {len(body)} bytes, the limit is "
                 f"{REQUEST_BYTES_MAX}"
             )
+        if route.service in _GATED_SERVICES:
+            self._gate.check()
         if route.service == "TokenExchange":
             call.actor = "unauthenticated"
         elif route.service not in _TENANT_SERVICES:

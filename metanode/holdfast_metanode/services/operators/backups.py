@@ -10,11 +10,11 @@ from typing import Any
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.cluster.disk_room import check_backup_fits
+from holdfast_metanode.cluster.disk_room import check_backup_fits, is_beside_metadata
 from holdfast_metanode.cluster.restore import export_state
 from holdfast_metanode.services.operators.weak_data import find_weak_data
 from holdfast_metanode.state.backups import kept_backups
-from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.recovery import KEY_CHOICE, awaits_operator, recovery_of
 from holdfast_metanode.store.interface import EXPORTED
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import recovery_pb2 as pb
@@ -48,6 +48,7 @@ class BackupsService(BackupsServicer):
                 raise FailedPrecondition(f"backup {self._copy[0]} is being taken: try again later")
             check_backup_fits(self._member, self._folder.parent, copies=1)
             begin = pb.RecoveryCommand(begin_backup_keep_ms=request.keep_s * 1000)
+            begin.is_beside_metadata = is_beside_metadata(self._member, request.file_system)
             backup = (await self._propose(begin, request)).backup
             if self._copy is None or self._copy[0] != backup.id:
                 copying = asyncio.to_thread(export_state, self._member, backup, self._folder)
@@ -95,7 +96,7 @@ class BackupsService(BackupsServicer):
     ) -> pb.BackupRecord:
         return (await self._propose(pb.RecoveryCommand(release_backup=request.id), request)).backup
 
-    @audited()
+    @audited("keep_keys")
     async def FinishRecovery(
         self, request: pb.FinishRecoveryRequest, context: Any
     ) -> pb.RecoveryRecord:
@@ -103,10 +104,19 @@ class BackupsService(BackupsServicer):
         member.require_leader()
         # If the cluster still waits for data nodes, only end that wait. Ending recovery mode takes
         # a second call, so that nothing is deleted before the operator has checked the files.
-        if self._recovery().awaits_nodes:
+        if (record := self._recovery()).awaits_nodes:
             await self._propose(pb.RecoveryCommand(resume=member.reports.highest), request)
+        elif awaits_operator(record) and not request.keep_keys:
+            raise FailedPrecondition(f"the metadata may have keys that were revoked: {KEY_CHOICE}")
         else:
             await self._propose(pb.RecoveryCommand(finish=True), request)
+        return self._recovery()
+
+    @audited()
+    async def KeepRestoredKeys(
+        self, request: pb.KeepRestoredKeysRequest, context: Any
+    ) -> pb.RecoveryRecord:
+        await self._propose(pb.RecoveryCommand(accept=True), request)
         return self._recovery()
 
     @audited()
