@@ -19,7 +19,10 @@ ATTRIBUTE = pa.struct(
     {"name": pa.string(), "text": pa.string(), "number": pa.float64(), "flag": pa.bool_()}
 )
 """The Arrow type of one filterable metadata value. A list is stored as one such struct per item,
-and an empty list as one struct that has only `name`."""
+and an empty list as one struct that has only `name`. A large number has its double in `number`, and
+its exact form in `text`."""
+_LARGE = 2.0**53
+"""From this magnitude on, several integers have the same double."""
 _CONDITIONS_MAX = 100
 _DEPTH_MAX = 32
 _VALUES_MAX = 10_000
@@ -35,7 +38,7 @@ class Rows(Protocol):
     size: int
 
     def attribute(self, name: str) -> pa.RecordBatch:
-        """Returns the values of one metadata key: the fields of `ATTRIBUTE`, and `row`."""
+        """Returns the values of one metadata key: as `values_of` does."""
 
 
 Filter = Callable[[Rows], Mask]
@@ -45,16 +48,41 @@ _Test = Callable[[pa.RecordBatch], pa.Array]
 def attributes_of(metadata: dict[str, Any], non_filterable: Sequence[str]) -> list[dict[str, Any]]:
     """Returns the filterable values of checked metadata, in the form of `ATTRIBUTE`."""
     return [
-        {"name": name} if item is None else {"name": name, **dict([_typed(item)])}
+        {"name": name} if item is None else {"name": name, **_stored(item)}
         for name, value in metadata.items()
         if name not in non_filterable
         for item in ((value or [None]) if isinstance(value, list) else [value])
     ]
 
 
+def values_of(attributes: pa.Array, name: str) -> pa.RecordBatch:
+    """Returns one key's values in lists of `ATTRIBUTE`, as `row` and the columns of `_typed`."""
+    values = pa.RecordBatch.from_struct_array(attributes.flatten())
+    values = values.append_column("row", pc.list_parent_indices(attributes))
+    values = values.filter(pc.equal(values["name"], name))
+    is_number, text = values["number"].is_valid(), values["text"]
+    texts = {"text": pc.if_else(is_number, None, text), "exact": pc.if_else(is_number, text, None)}
+    return pa.record_batch({it: values[it] for it in ("row", "number", "flag")} | texts)
+
+
+def is_rounded(values: pa.RecordBatch) -> bool:
+    """Returns whether large numbers lack their exact form, which releases up to 0.4 omit."""
+    is_large = pc.greater_equal(pc.abs(values["number"]), _LARGE)
+    return bool(values["exact"].filter(is_large).null_count)
+
+
+def _stored(value: Primitive) -> dict[str, Primitive]:
+    column, stored = _typed(value)
+    return {"number": float(value), "text": stored} if column == "exact" else {column: stored}
+
+
 def _typed(value: Primitive) -> tuple[str, Primitive]:
+    """Returns the column in which a value is compared, and its form there."""
     if isinstance(value, str):
         return "text", value
+    if abs(value) >= _LARGE:  # The forms of numbers with the same sign sort by magnitude.
+        digits = str(abs(int(value)))
+        return "exact", f"{'-' if value < 0 else '+'}{len(digits):03}:{digits}"
     # Arrow's `is_in` distinguishes -0.0 from 0.0. Adding zero turns the former into the latter.
     return ("flag", value) if isinstance(value, bool) else ("number", float(value) + 0.0)
 
@@ -98,8 +126,8 @@ class FilterParser:
         column, value = typed[0]
         tests: list[_Test]
         if operator in _ORDERS:
-            _require(what, column == "number", "a number")
-            tests = [lambda values: _ORDERS[operator](values[column], value)]
+            _require(what, column in ("number", "exact"), "a number")
+            tests = [partial(_is_ordered, _ORDERS[operator], checked_primitive(what, operand))]
         elif operator == "$startsWith":
             _require(what, column == "text", "a string")
             tests = [lambda values: pc.starts_with(values[column], value)]
@@ -124,6 +152,16 @@ def _checked_list(what: str, value: Any) -> list[Any]:
     is_list = isinstance(value, list | tuple) and 0 < len(value) <= _VALUES_MAX
     _require(what, is_list, f"a list of 1 to {_VALUES_MAX} items")
     return list(value)
+
+
+def _is_ordered(compare: Any, operand: Primitive, values: pa.RecordBatch) -> pa.Array:
+    """Rounding keeps the order of numbers, so only equal doubles need their exact forms."""
+    number, (column, exact) = float(operand), _typed(operand)
+    rough = compare(values["number"], number)
+    if column != "exact":
+        return rough
+    fine = compare(values["exact"], exact) if number > 0 else compare(exact, values["exact"])
+    return pc.if_else(pc.equal(values["number"], number), fine, rough)
 
 
 def _is_in(column: str, wanted: pa.Array, values: pa.RecordBatch) -> pa.Array:

@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from holdfast._vectors.cache import CACHE
-from holdfast._vectors.filters import ATTRIBUTE, Filter, Mask, attributes_of
+from holdfast._vectors.filters import ATTRIBUTE, Filter, Mask, attributes_of, is_rounded, values_of
 from holdfast._vectors.mount import UNCACHED_BYTES, Mount
 from holdfast._vectors.text import COLUMN, columns_of
 from holdfast._vectors.values import Vector, VectorIndexInfo, to_json
@@ -30,6 +30,7 @@ FRAGMENT_ROWS_MAX = 1 << 17
 METRICS = {"cosine": "cosine", "euclidean": "l2"}
 _BLOCK_BYTES = 2 * UNCACHED_BYTES
 _BLOCKS_PER_READ = 64
+_PARSED_ROWS = 1024
 _CACHED_METADATA_BYTES_MAX = 16 << 20
 Value = TypeVar("Value")
 Addresses = NDArray[np.int64]
@@ -94,12 +95,20 @@ class Fragment:
     def attribute(self, name: str) -> pa.RecordBatch:
 
         def load() -> pa.RecordBatch:
-            lists = self.column("attributes")
-            values = pa.RecordBatch.from_struct_array(lists.flatten())
-            values = values.append_column("row", pc.list_parent_indices(lists))
-            return values.drop_columns("name").filter(pc.equal(values["name"], name))
+            values = values_of(self.column("attributes"), name)
+            return values_of(self._parsed(name), name) if is_rounded(values) else values
 
         return self._cached(("attribute", name), load)
+
+    def _parsed(self, name: str) -> pa.Array:
+        """Derives the attributes of one key from the metadata's JSON, whose numbers are exact."""
+        options = {"with_row_id": True, "include_deleted_rows": True, "batch_size": _PARSED_ROWS}
+        parts = []
+        for batch in self.source.scanner(columns=["metadata"], **options).to_batches():
+            parsed = map(json.loads, batch["metadata"].to_pylist())
+            lists = [attributes_of({name: it[name]}, ()) if name in it else [] for it in parsed]
+            parts.append(pa.array(lists, pa.list_(ATTRIBUTE)))
+        return pa.concat_arrays(parts)
 
     def key_hashes(self) -> NDArray[np.uint32]:
         """Returns the CRC-32 of each key, which assigns it to a part of a parallel listing."""
