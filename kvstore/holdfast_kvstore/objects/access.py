@@ -13,6 +13,9 @@ KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 KEY_IDS_PER_CALL_MAX = 256
 NO_SESSION_TOKEN = "holdfast"
 """A dummy S3 session token for derived keys. Some clients do not renew a key without a token."""
+VIEW_TOKEN_PREFIX = f"{NO_SESSION_TOKEN}/"
+"""The S3 session token `holdfast/VIEW/BUCKET,...` makes those buckets stand for the volume or
+snapshot VIEW. It grants nothing: the key must permit the request on VIEW."""
 ANY_TENANT = "*"
 """In place of a tenant's name: the tenant that the key belongs to."""
 

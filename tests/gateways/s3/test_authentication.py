@@ -275,3 +275,16 @@ def test_the_token_is_checked_at_the_start_and_read_again(served, library, bucke
             bucket.put("k")
         path.write_text(valid, encoding="utf-16")
         bucket.put("k")
+
+
+def test_a_session_token_redirects_only_signed_requests(bucket, base, library, signer):
+    bucket.put("k", b"old")
+    library.volume(bucket.name).snapshot("s")
+    bucket.put("k", b"new")
+    url, name = f"{base}/k", "x-amz-security-token"
+    for buckets, body in ((f"other,{bucket.name}", b"old"), ("other", b"new")):
+        token = {name: f"holdfast/{bucket.name}@s/{buckets}"}
+        assert send("GET", url, headers=signer.headers("GET", url, b"", token)).body == body
+    token = {name: f"holdfast/{bucket.name}@s/{bucket.name}"}
+    assert send("GET", url, headers=signer.headers("GET", url) | token).code == "AccessDenied"
+    assert send("GET", bucket.url("get_object", "k"), headers=token).code == "AccessDenied"

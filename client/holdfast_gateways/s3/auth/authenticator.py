@@ -14,11 +14,12 @@ from holdfast_gateways.s3.auth.sigv4 import ChunkChain
 from holdfast_gateways.s3.payload.checksums import is_of_empty_body
 from holdfast_gateways.s3.payload.form import Form
 from holdfast_gateways.s3.protocol.errors import S3Error
-from holdfast_gateways.s3.protocol.request import Request, check_key
-from holdfast_kvstore.objects.access import NO_SESSION_TOKEN
+from holdfast_gateways.s3.protocol.request import BUCKET, Request, check_key
+from holdfast_kvstore.objects.access import NO_SESSION_TOKEN, VIEW_TOKEN_PREFIX
 
 _SIGNATURE_PARAMETERS = frozenset([*sigv4.PARAMETERS, *legacy_url.PARAMETERS])
 _HEADER = re.compile(r"[a-z0-9_.-]+\n[^\x00-\x08\x0a-\x1f\x7f]*")
+_VIEW_TOKEN = re.compile(f"{VIEW_TOKEN_PREFIX}(?P<view>{BUCKET.pattern})/(?P<buckets>.*)")
 _FORM_HEADERS = re.compile(
     r"x-amz-.*|cache-control|expires|content-(type|disposition|encoding|language|md5)", re.DOTALL
 )
@@ -50,6 +51,9 @@ async def authenticate(
     identity = Identity(key, signature.verify(key.secret))
     if request.query:
         _move_headers(request, signature.is_presigned)
+    # The holder of a presigned URL must not be able to choose another bucket.
+    if not signature.is_presigned:
+        _enter_view(request)
     _check_no_token(request)
     return identity
 
@@ -96,6 +100,14 @@ def _replace_headers(request: Request, fields: dict[str, str]) -> None:
             if not _HEADER.fullmatch(f"{name}\n{value}"):
                 raise S3Error("InvalidArgument", f"the field {field!r} is not a valid header")
             request.headers[name] = value
+
+
+def _enter_view(request: Request) -> None:
+    """Applies a session token that redirects buckets, as the Iceberg catalog hands out."""
+    if view := _VIEW_TOKEN.fullmatch(request.headers.get("x-amz-security-token", "")):
+        del request.headers["x-amz-security-token"]
+        if request.bucket and request.bucket in view["buckets"].split(","):
+            request.bucket = view["view"]
 
 
 def _check_no_token(request: Request) -> None:

@@ -12,7 +12,7 @@ from holdfast_kvstore.runtime.http import Exchange
 
 _HOPS_HEADER = "holdfast-hops"
 _KEY_BYTES_MAX = 1024
-_BUCKET = re.compile(r"[A-Za-z0-9._-]{1,63}(@[A-Za-z0-9._-]{1,63})?")
+BUCKET = re.compile(r"[A-Za-z0-9._-]{1,63}(@[A-Za-z0-9._-]{1,63})?")
 
 
 class Request:
@@ -39,7 +39,7 @@ class Request:
         self.key = decoded(exchange.path[1:])
         if not self.bucket:
             self.bucket, _, self.key = self.key.partition("/")
-        if (self.bucket or self.key) and not _BUCKET.fullmatch(self.bucket):
+        if (self.bucket or self.key) and not BUCKET.fullmatch(self.bucket):
             message = "the bucket's name is not that of a volume"
             raise S3Error("InvalidBucketName", message, BucketName=self.bucket)
         if self.key:
