@@ -18,7 +18,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.iceberg import messages
 from holdfast_gateways.tables import TableState, Warehouse
 from holdfast_gateways.tables.properties import may_have_outside_files
-from holdfast_kvstore.objects.access import NO_SESSION_TOKEN
+from holdfast_kvstore.objects.access import NO_SESSION_TOKEN, VIEW_TOKEN_PREFIX
 
 LEVEL_SEPARATOR = "\x1f"
 Json = dict[str, Any]
@@ -137,7 +137,9 @@ def _table_exists(call: Call) -> None:
 def _update_table(call: Call) -> Json:
     request = call.parsed(messages.CommitTable)
     retries = not _WITHOUT_RETRIES.match(call.user_agent)
-    state = call.warehouse.commit(call.table, request.requirements, request.updates, retries)
+    state = call.warehouse.commit(
+        call.table, request.requirements, request.updates, retries, checks_files=True
+    )
     return _described(state)
 
 
@@ -192,8 +194,10 @@ OPERATIONS: dict[str, Callable[[Call], Json | None]] = {
 def storage_settings(s3_url: str, state: TableState) -> dict[str, str]:
     """Returns the FileIO properties that point a client at the S3 gateway."""
     bucket = state.io.bucket
-    # The aliases make Java read a cloned table's older files from the clone, not from its origin.
+    # The aliases make Java read a cloned table's older files from the clone, with any credentials.
     aliases = {f"s3.access-points.{one}": bucket for one in state.io.origins if one != bucket}
+    if (token := _session_token(state)) != NO_SESSION_TOKEN:
+        aliases["s3.session-token"] = token
     return aliases | {
         "s3.endpoint": s3_url,
         "s3.path-style-access": "true",
@@ -201,6 +205,15 @@ def storage_settings(s3_url: str, state: TableState) -> dict[str, str]:
         "s3.region": "us-east-1",
         "client.region": "us-east-1",
     }
+
+
+def _session_token(state: TableState) -> str:
+    """Returns the token with which the S3 gateway finds a table's files in a snapshot or clone,
+    although their locations name the volumes in which they were written."""
+    name, origins = state.io.volume.name, state.io.origins
+    if origins == [name]:
+        return NO_SESSION_TOKEN
+    return f"{VIEW_TOKEN_PREFIX}{name}/{','.join(origins)}"
 
 
 def vended_key(
@@ -229,7 +242,7 @@ def vended_key(
     properties = {
         "s3.access-key-id": key.id,
         "s3.secret-access-key": key.secret,
-        "s3.session-token": NO_SESSION_TOKEN,
+        "s3.session-token": _session_token(state),
         "s3.session-token-expires-at-ms": str(key.expires_at_ms),
     }
     if renewed_as:

@@ -25,6 +25,10 @@ _CODECS = {b"bzip2": "bz2", b"zstandard": "zstd"}
 _DAMAGE = (EOFError, ValueError, LookupError, TypeError, RecursionError, OSError, zlib.error)
 
 
+class UnreadableError(FailedPrecondition):
+    """Raised when manifests exceed a limit of `LocationReader`."""
+
+
 class CheckedDecoder(BinaryDecoder):
     """Replaces pyiceberg's compiled decoder, which reads past the end of its buffer."""
 
@@ -73,7 +77,7 @@ class LocationReader:
         self._seen: set[str] = set()
 
     def locations(self, content: bytes) -> set[str]:
-        """Returns a file's locations, up to any damage. Raises FailedPrecondition at a limit."""
+        """Returns a file's locations, up to any damage. Raises UnreadableError at a limit."""
         self._named, self._found = {}, set()
         self._check_time()
         with suppress(*_DAMAGE):
@@ -87,7 +91,7 @@ class LocationReader:
         self._seen.add(location)
         self._bytes_left -= len(location) + _LOCATION_OVERHEAD_BYTES
         if self._bytes_left < 0:
-            raise _refusal("its manifests name too many files")
+            raise UnreadableError("its manifests name too many files")
 
     def _read_file(self, content: bytes) -> None:
         decoder, header = CheckedDecoder(content), {b"avro.schema": b"", b"avro.codec": b"null"}
@@ -149,7 +153,7 @@ class LocationReader:
 
     def _check_time(self) -> None:
         if time.monotonic() > self._due_s:
-            raise _refusal(f"reading its manifests takes longer than {_TIME_S_MAX:g} s")
+            raise UnreadableError(f"reading its manifests takes longer than {_TIME_S_MAX:g} s")
 
 
 def _decompressed(codec: bytes, block: bytes) -> bytes:
@@ -159,17 +163,11 @@ def _decompressed(codec: bytes, block: bytes) -> bytes:
         with pa.CompressedInputStream(pa.BufferReader(block), _CODECS[codec]) as stream:
             block = stream.read(FILE_BYTES_MAX + 1)
     elif codec != b"null":
-        raise _refusal(f"a manifest has the unsupported codec {codec[:20]!r}")
+        raise UnreadableError(f"a manifest has the unsupported codec {codec[:20]!r}")
     return _limited(block)
 
 
 def _limited(content: bytes) -> bytes:
     if len(content) > FILE_BYTES_MAX:
-        raise _refusal(f"a manifest is larger than {FILE_BYTES_MAX >> 20} MiB")
+        raise UnreadableError(f"a manifest is larger than {FILE_BYTES_MAX >> 20} MiB")
     return content
-
-
-def _refusal(cause: str) -> FailedPrecondition:
-    return FailedPrecondition(
-        f"the table cannot be purged, because {cause}: drop it, and delete its files yourself"
-    )

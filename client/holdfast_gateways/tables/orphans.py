@@ -25,7 +25,7 @@ from holdfast_gateways.tables.entries import was_found
 from holdfast_gateways.tables.expiry import now_ms
 from holdfast_gateways.tables.metadata_files import METADATA_SUFFIXES
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of, name_of
-from holdfast_gateways.tables.ownership import REGISTERED, UNREFERENCED
+from holdfast_gateways.tables.ownership import SHARED, UNREFERENCED
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.warehouse import Warehouse
 
@@ -155,25 +155,26 @@ def _sharing_tables(
     warehouse: Warehouse, name: Identifier, state: TableState
 ) -> Iterator[TableState]:
     """Yields those tables that the key can read and that may refer to this one's files."""
-    is_registered = warehouse.volume.exists(state.directory + REGISTERED)
-    if is_registered:
+    is_shared = warehouse.volume.exists(state.directory + SHARED)
+    if is_shared:
         try:
             warehouse.list_namespaces()
         except PermissionDenied:
             raise SharedFilesError(
-                "the table was registered, and the key cannot list the volume's other tables"
+                "the table's files are shared, and the key cannot list the volume's other tables"
             ) from None
     for other_name in warehouse.visible_tables(name):
         try:
             other = warehouse.state_of(other_name)
         except PermissionDenied:
-            if is_registered:
+            if is_shared:
                 raise
             continue
         except NoSuchTableError:
             raise ConditionFailed("another table was renamed or dropped meanwhile") from None
         if (
-            other.directory.startswith(state.directory)
+            is_shared
+            or other.directory.startswith(state.directory)
             or state.directory.startswith(other.directory)
             or other.metadata.table_uuid == state.metadata.table_uuid
             or properties.may_have_outside_files(other.metadata)

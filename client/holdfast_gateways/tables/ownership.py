@@ -24,12 +24,13 @@ from holdfast.errors import (
     Unsupported,
 )
 from holdfast_gateways.tables import properties
-from holdfast_gateways.tables.avro import FILE_BYTES_MAX, LocationReader
+from holdfast_gateways.tables.avro import FILE_BYTES_MAX, LocationReader, UnreadableError
 from holdfast_gateways.tables.entries import Pointer, pointer_of
 from holdfast_gateways.tables.table_state import TableState
 
-REGISTERED = "metadata/holdfast-registered"
-"""An empty file in a table's location, which marks that several tables may share its files."""
+SHARED = "metadata/holdfast-registered"
+"""An empty file in a table's location, which marks that several tables may share its files.
+A registration puts it there, and so does a commit that adds the table's files to another."""
 UNREFERENCED = "metadata/holdfast-unreferenced"
 """A file in a table's location that lists the unreferenced files that maintenance will delete."""
 UNREADABLE = (
@@ -47,6 +48,7 @@ class _Warehouse(Protocol):
     volume: Volume
 
     def visible_tables(self, name: Identifier, /) -> Iterable[Identifier]: ...
+    def list_namespaces(self) -> list[Identifier]: ...
     def state_of(self, name: Identifier) -> TableState: ...
 
 
@@ -83,17 +85,27 @@ class Neighbors:
         folder = state.io.path_of(state.metadata_location).rpartition("/")[0] + "/"
         within = directory if folder == f"{directory}metadata/" else folder
         paths = {path for path in _files_of(state) if path.startswith(within)}
-        return paths | {directory + REGISTERED, directory + UNREFERENCED}
+        return paths | {directory + SHARED, directory + UNREFERENCED}
 
-    def use_its_files(self) -> bool:
-        """Returns whether another table, registered or with added files, uses this one's files."""
-        return any(
-            path.startswith(self._state.directory)
-            for _, other in self._states(self._names)
-            if properties.may_have_outside_files(other.metadata)
-            or self._warehouse.volume.exists(other.directory + REGISTERED)
-            for path in _files_of(other)
-        )
+    def may_use(self, paths: set[str]) -> bool:
+        """Returns whether another table uses any of `own_paths`, or the key cannot rule it out."""
+        volume, prefixes = self._warehouse.volume, tuple(it for it in paths if it.endswith("/"))
+        if not paths:
+            return False
+        is_shared = volume.exists(self._state.directory + SHARED)
+        try:
+            if is_shared:
+                self._warehouse.list_namespaces()
+            return any(
+                path in paths or path.startswith(prefixes)
+                for _, other in self._states(self._names, strictly=is_shared)
+                if is_shared
+                or properties.may_have_outside_files(other.metadata)
+                or volume.exists(other.directory + SHARED)
+                for path in _files_of(other)
+            )
+        except PermissionDenied:
+            return True
 
     def _overlapping(self) -> Iterator[Identifier]:
         """Yields the tables whose locations overlap this table's. It reads only pointers."""
@@ -107,10 +119,23 @@ class Neighbors:
                 if other.startswith(own) or own.startswith(other):
                     yield name
 
-    def _states(self, names: Iterable[Identifier]) -> Iterator[tuple[Identifier, TableState]]:
+    def _states(
+        self, names: Iterable[Identifier], strictly: bool = False
+    ) -> Iterator[tuple[Identifier, TableState]]:
         for name in names:
-            with suppress(*UNREADABLE):
+            with suppress(*(iceberg.NoSuchTableError,) if strictly else UNREADABLE):
                 yield name, self._warehouse.state_of(name)
+
+
+def named_in(state: TableState, reader: LocationReader, files: set[str]) -> set[str]:
+    """Returns the locations in a table's manifests or manifest lists."""
+    io, named = state.io, set[str]()
+    for file in files:
+        content = b""
+        with suppress(NotFound, InvalidArgument):
+            content = io.volume.get(io.path_of(file), length=FILE_BYTES_MAX + 1)
+        named |= reader.locations(content)
+    return named
 
 
 def _files_of(state: TableState) -> Iterator[str]:
@@ -119,19 +144,14 @@ def _files_of(state: TableState) -> Iterator[str]:
     locations |= {one.statistics_path for one in metadata.statistics}
     locations |= {one.statistics_path for one in metadata.partition_statistics}
     reader = LocationReader()
-
-    def named_in(files: set[str]) -> set[str]:
-        named: set[str] = set()
-        for file in files:
-            content = b""
-            with suppress(NotFound, InvalidArgument):
-                content = io.volume.get(io.path_of(file), length=FILE_BYTES_MAX + 1)
-            named |= reader.locations(content)
-        return named
-
     lists = {snapshot.manifest_list for snapshot in metadata.snapshots}
-    manifests = named_in(lists)
-    locations |= lists | manifests | named_in(manifests)
+    try:
+        manifests = named_in(state, reader, lists)
+        locations |= lists | manifests | named_in(state, reader, manifests)
+    except UnreadableError as cause:
+        raise FailedPrecondition(
+            f"the table cannot be purged, because {cause}: drop it, and delete its files yourself"
+        ) from None
     for location in locations:
         with suppress(InvalidArgument):
             yield io.path_of(location)

@@ -31,7 +31,6 @@ from holdfast.errors import (
     InvalidArgument,
     NotFound,
     OutcomeUnknown,
-    PermissionDenied,
     QuotaExceeded,
 )
 from holdfast_gateways.tables import ownership
@@ -55,6 +54,7 @@ from holdfast_gateways.tables.metadata_files import (
 )
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX, Namespaces
 from holdfast_gateways.tables.relocation import Relocation
+from holdfast_gateways.tables.sharing import mark_lenders, mark_shared
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.updates import check_requirements, updated
 from holdfast_gateways.tables.yielding import Rebase
@@ -131,21 +131,28 @@ class Warehouse(Namespaces):
         required: Sequence[TableRequirement],
         updates: Sequence[TableUpdate],
         retries_appends: bool = True,
+        checks_files: bool = False,
     ) -> TableState:
         """Applies all updates or none. Raises CommitFailedException if a requirement fails.
 
         A background compaction that conflicts with the commit is undone; see `yielding`. That is
         not needed for an append if `retries_appends` says that the client will retry it.
+        `checks_files` is for commits of outside engines, which can add other tables' files.
         """
         if any(isinstance(one, AssertCreate) for one in required):
             check_requirements(None, required)
             with suppress(iceberg.TableAlreadyExistsError):
-                return self.create(name, updated(None, None, updates))
+                metadata = updated(None, None, updates)
+                if checks_files:
+                    mark_lenders(TableState(metadata, "", VolumeFileIO(self.volume)), updates)
+                return self.create(name, metadata)
             raise iceberg.CommitFailedException("Requirement failed: table already exists")
         for _ in range(ATTEMPTS_MAX):
             base = self.state_of(name)
             rebase = Rebase(base, required, updates, retries_appends)
             check_requirements(base.metadata, rebase.required)
+            if checks_files:
+                mark_lenders(base, updates)
             if state := self.commit_on(name, base, rebase.updates()):
                 return state
             rebase.discard()
@@ -181,8 +188,7 @@ class Warehouse(Namespaces):
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins)
         try:
             with self._inside(name[:-1]):
-                with suppress(PermissionDenied):
-                    self.volume.put(f"{directory}/{ownership.REGISTERED}", b"")
+                mark_shared(self.volume, f"{directory}/")
                 self.volume.put(pointer_of(name), pointer.encode(), if_absent=not overwrite)
         except AlreadyExists:
             raise _table_exists(name) from None
@@ -226,7 +232,9 @@ class Warehouse(Namespaces):
             )
         unique = f"-{uuid.uuid4().hex[:8]}{ownership.suffix_of(old.metadata.table_uuid)}/"
         directory = directory_of(target).removesuffix("/") + unique
-        obsolete, new = set() if others.use_its_files() else others.own_paths(), None
+        obsolete, new = others.own_paths(), None
+        if others.may_use(obsolete):
+            obsolete = set()
         try:
             metadata = Relocation(old.io, old.directory, directory).run(old.metadata)
             new = self._store(target, None, metadata, old.io)
@@ -296,7 +304,12 @@ class Warehouse(Namespaces):
         """Drops a table and deletes its files, but none outside its location."""
         name = self.identifier_to_tuple(identifier)
         state = self.state_of(name)
-        paths = ownership.Neighbors(self, name, state).own_paths()
+        others = ownership.Neighbors(self, name, state)
+        if others.may_use(paths := others.own_paths()):
+            raise FailedPrecondition(
+                "the table cannot be purged, because another table uses its files, or this key "
+                "cannot read all tables that may: drop it without a purge"
+            )
         try:
             self.volume.delete(pointer_of(name), if_match=state.etag)
         except (ConditionFailed, NotFound):
@@ -355,7 +368,6 @@ class Warehouse(Namespaces):
             and len(metadata.snapshots) > _BUSY_SNAPSHOTS
             and version_of(new.metadata_location) % max(1, len(metadata.metadata_log)) == 0
             and settings.is_tidied(metadata)
-            and not self.volume.exists(new.directory + ownership.REGISTERED)
         ):
             # The check for another table that shares these files is slow. So delete rarely, and
             # then as many files as the whole log holds.
@@ -365,7 +377,9 @@ class Warehouse(Namespaces):
             paths -= {new.io.path_of(new.metadata_location), *_logged(metadata, new)}
         else:
             return
-        if paths and not (may_be_shared and ownership.Neighbors(self, name, new).twin):
+        if not paths or self.volume.exists(new.directory + ownership.SHARED):
+            return  # Orphan removal deletes them, after it has read the other tables.
+        if not (may_be_shared and ownership.Neighbors(self, name, new).twin):
             self._delete_paths(paths)
 
 
