@@ -35,6 +35,7 @@ from holdfast._session import Target
 from holdfast._sql import SqlClient
 from holdfast._streams.streams import Streams
 from holdfast._streams.topic import Topic
+from holdfast._streams.values import check_topic_has
 from holdfast._vectors.indexes import VectorIndexes
 from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
 from holdfast._volumes.reencoding import set_redundancy
@@ -42,12 +43,12 @@ from holdfast._volumes.sharing import Sharing
 from holdfast._volumes.values import VolumeInfo, info_of
 from holdfast._volumes.volume import Volume
 from holdfast.errors import (
-    FailedPrecondition,
     HoldfastError,
     InvalidArgument,
 )
 from holdfast_kvstore.checks import check_deadline, check_integers, check_lookup_name, check_text
 from holdfast_kvstore.cluster.redundancy import AUTOMATIC
+from holdfast_kvstore.existing import check_same, differs
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_proto import activity_pb2, cache_pb2, gateway_pb2
 from holdfast_proto import meta_pb2 as pb
@@ -86,8 +87,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
         *,
         block_bytes: int | None = None,
         redundancy: str | None = None,
-        ttl: int = 0,
-        priority: int = 0,
+        ttl: int | None = None,
+        priority: int | None = None,
         fingerprint: str = "",
         storage_class: str | None = None,
         write_quorum: int | None = None,
@@ -107,8 +108,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             redundancy: "single" (the default for a new space), "mirror:N" for N replicas, or
                 "ec:K+M" for K data and M parity shards. "auto", which engines use, and
                 "mirror:auto" choose from the number of hosts, and accept any existing space.
-            ttl: Seconds after which a stored block expires; 0 means never.
-            priority: From 0 to 255. Blocks of higher priority are evicted later.
+            ttl: Seconds after which a stored block expires; 0, the default, means never.
+            priority: From 0, the default, to 255. Blocks of higher priority are evicted later.
             fingerprint: What the bytes depend on, such as the model, layout and data type. Without
                 `create`, an empty fingerprint matches any.
             storage_class: "cache" (the default for a new space), whose blocks may be evicted, or
@@ -140,15 +141,16 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             block_bytes=block_bytes or 0,
             redundancy="" if redundancy in AUTOMATIC else redundancy or "",
             automatic_redundancy=redundancy if redundancy in AUTOMATIC else "",
-            ttl_s=ttl,
-            priority=priority,
+            ttl_s=ttl or 0,
+            priority=priority or 0,
             fingerprint=fingerprint,
             force=force,
             storage_class=storage_class or "",
             write_quorum=write_quorum or 0,
         )
-        session = self._live()
-        return Space(session, session.open_space(request))
+        binding = (session := self._live()).open_space(request)
+        binding.check_matches(ttl, priority)
+        return Space(session, binding)
 
     def spaces(self) -> list[str]:
         """Returns the sorted names of the tenant's spaces. Raises the errors of `space`."""
@@ -204,10 +206,12 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
 
             volume = cluster.volume("datasets", create=True)
 
+        A setting that is None accepts whatever an existing volume has.
+
         Args:
             name: `volume`, or `volume@snapshot` for a read-only view.
             create: Whether to create the volume if it does not exist.
-            exist_ok: Whether `create` accepts an existing volume. Its settings are not changed.
+            exist_ok: Whether `create` accepts an existing volume.
             redundancy: "single", "mirror:N" or "ec:K+M" with M of at least 2. The default for a new
                 volume depends on the number of hosts with flash.
             quota_bytes: The most that the sizes of a new volume's files may add up to; 0 for none.
@@ -219,12 +223,15 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
         Raises:
             NotFound: It does not exist, and `create` is false.
             AlreadyExists: It exists, and `exist_ok` is false.
-            FailedPrecondition: It has another redundancy, or too few data nodes have flash.
+            FailedPrecondition: It has other settings, or too few data nodes have flash.
         """
         split_volume_name(name)
-        request = volume_request(
-            name, quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept
-        )
+        limits = {
+            "quota_bytes": quota_bytes,
+            "quota_files": quota_files,
+            "changes_kept": changes_kept,
+        }
+        request = volume_request(name, "", **limits)
         set_audit_level(request, audit)
         set_redundancy(request, redundancy, force)
         request.exist_ok = bool(exist_ok)
@@ -233,11 +240,10 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             record = namespace.change(CREATE_VOLUME, request)
         else:
             record = namespace.call(DESCRIBE_VOLUME, request)
-        if request.redundancy not in ("", record.redundancy):
-            raise FailedPrecondition(
-                f"volume {name!r} has redundancy {record.redundancy}, not {redundancy}: leave the "
-                "redundancy out, use another name, or change it with `holdfast volume update`"
-            )
+        asked = limits | {"redundancy": request.redundancy or None, "audit": audit}
+        stored = {it: getattr(record, it) for it in asked} | {"audit": record.audit or "off"}
+        remedy = "change it with `holdfast volume update`"
+        check_same(stored, asked, differs(f"volume {name!r}", remedy))
         return Volume(namespace, record)
 
     def volumes(self) -> list[str]:
@@ -265,10 +271,14 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
     def topic(
         self, name: str, *, create: bool = False, exist_ok: bool = True, **settings: Any
     ) -> Topic:
-        """Opens a topic, or creates it with the `settings` that `Streams.create` takes."""
+        """Opens a topic, or creates it with the `settings` that `Streams.create` takes.
+
+        Raises FailedPrecondition if the topic exists, and a setting that is given differs.
+        """
         if create:
             return Topic(self.streams, self.streams.create(name, exist_ok=exist_ok, **settings))
-        return Topic(self.streams, self.streams.describe(name))
+        check_topic_has(info := self.streams.describe(name), settings)
+        return Topic(self.streams, info)
 
     def topics(self) -> list[str]:
         """Returns the sorted names of the topics that this client's key can access."""

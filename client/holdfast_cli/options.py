@@ -196,7 +196,7 @@ QuotaFiles = Annotated[
     int | None, typer.Option(help="Limit on the number of files; 0 means none.", min=0)
 ]
 ExistOk = Annotated[
-    bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
+    bool, typer.Option("--exist-ok", help="Succeed if it exists with these settings.")
 ]
 AcceptFewHosts = Annotated[
     bool, typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts.")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, SpaceMismatch
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import CACHE
+from holdfast_kvstore.existing import check_same
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.meta_pb2 import SpaceInfo
 
@@ -85,6 +87,12 @@ class SpaceBinding:
     def owners(self) -> int:
         """The number of nodes that hold a replica or shard of each block."""
         return self.redundancy.owners
+
+    def check_matches(self, ttl: int | None, priority: int | None) -> None:
+        """Raises SpaceMismatch. The metadata cluster cannot tell these settings from unset ones."""
+        stored = {"ttl": self.info.ttl_s, "priority": self.info.priority}
+        refusal = partial(SpaceMismatch, f"{self.info.tenant}/{self.name}")
+        check_same(stored, {"ttl": ttl, "priority": priority}, refusal)
 
     def check_usable(self) -> None:
         """Raises NotFound once the space was deleted."""

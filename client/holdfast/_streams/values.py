@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from holdfast._volumes.reencoding import Reencoding, reencoding_of
 from holdfast.errors import HoldfastError
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import from_wire
+from holdfast_kvstore.existing import check_same, differs
 from holdfast_kvstore.streams.batches import Data
 from holdfast_kvstore.streams.limits import OFFSET_END
 from holdfast_kvstore.streams.settings import UNLIMITED_MS, given
@@ -67,6 +69,8 @@ class TopicInfo:
             written with the rights of this client's key. "" means none.
         table_interval_ms: How long records accumulate before they are written to the table: 10 s.
         table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
+        function_hold_ms: How much longer retention keeps records that a function has yet to
+            handle: 7 days.
     """
 
     name: str
@@ -104,6 +108,7 @@ class TopicInfo:
     table_hold_ms: int = 7 * 86_400_000
     table_progress: TableProgress | None = None
     """The progress of the copy to `table`, or None if the topic has no table."""
+    function_hold_ms: int = 7 * 86_400_000
 
 
 class Position(NamedTuple):
@@ -209,6 +214,18 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
         table_progress=TableProgress(*progress) if topic.settings.table else None,
         **given(topic.settings),
     )
+
+
+def check_topic_has(info: TopicInfo, settings: Mapping[str, Any]) -> None:
+    """Raises FailedPrecondition unless a topic has these arguments of `Streams.create`."""
+    asked = {name: value for name, value in settings.items() if name not in ("force", "properties")}
+    if asked.get("redundancy") is not None:
+        asked["redundancy"] = str(Redundancy.parse(asked["redundancy"]))
+    stored = {name: getattr(info, name, None) for name in asked}
+    for key, text in (settings.get("properties") or {}).items():
+        asked[f"property {key!r}"], stored[f"property {key!r}"] = text, info.properties.get(key, "")
+    remedy = "change it with `Topic.configure` or `holdfast topic update`"
+    check_same(stored, asked, differs(f"topic {info.name!r}", remedy))
 
 
 def group_offset_of(stored: pb.CommittedOffset) -> GroupOffset:

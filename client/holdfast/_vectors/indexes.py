@@ -7,6 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from functools import partial
 from importlib.util import find_spec
 from threading import Lock
@@ -19,6 +20,7 @@ from holdfast._vectors.values import SETTINGS_FILE, VectorIndexInfo
 from holdfast._volumes.volume import Volume
 from holdfast.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.existing import check_same, differs
 from holdfast_kvstore.runtime.lru import LruCache
 
 if TYPE_CHECKING:
@@ -100,10 +102,10 @@ class VectorIndexes(ABC):
             with suppress(AlreadyExists):
                 self._create_index(volume, name, wanted)
             info = read_info()
-        for setting, value in wanted.items():
-            actual = getattr(info, setting)
-            if set(actual) != set(value) if setting == "non_filterable" else actual != value:
-                raise FailedPrecondition(f"index {name!r} has {setting} {actual!r}, not {value!r}")
+        stored = asdict(info) | {"non_filterable": sorted(info.non_filterable)}
+        if non_filterable is not None:
+            wanted["non_filterable"] = sorted(set(non_filterable))
+        check_same(stored, wanted, differs(f"index {name!r}", "use another name"))
         return index
 
     def _index_store(self, volume: str, name: str) -> Store:

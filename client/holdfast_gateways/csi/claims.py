@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 
 import grpc
 
@@ -43,9 +44,11 @@ class Claims:
             if request.HasField("volume_content_source"):
                 volume = self._clone(origin, name, quota_bytes)
             else:
-                volume = self._cluster.volume(
-                    name, create=True, redundancy=redundancy, quota_bytes=quota_bytes
-                )
+                create = partial(self._cluster.volume, name, create=True, redundancy=redundancy)
+                try:
+                    volume = create(exist_ok=False, quota_bytes=quota_bytes)
+                except AlreadyExists:  # Any quota within the requested range will do.
+                    volume = create()
             info = volume.info()
             if info.origin != origin or not _is_within(info.quota_bytes, request.capacity_range):
                 raise AlreadyExists(f"volume {name!r} exists with another size or source")

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from dataclasses import asdict, dataclass, fields
+from functools import partial
 from typing import Any
 
 import msgpack
 
 from holdfast_kvstore.cluster.redundancy import SINGLE, Redundancy
 from holdfast_kvstore.errors import Corrupt, InvalidArgument, SpaceMismatch, VersionSkew
+from holdfast_kvstore.existing import check_same
 from holdfast_kvstore.policies import LIMITS
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]*\Z")
@@ -141,16 +143,15 @@ class SpaceSpec:
         write_quorum: int | None = None,
     ) -> None:
         """Raises SpaceMismatch if an argument that is not None differs from the space's value."""
-        for field, stored, asked in (
-            ("block_bytes", self.block_bytes, block_bytes),
-            ("fingerprint", self.fingerprint, fingerprint),
-            ("redundancy", self.redundancy, redundancy),
-            ("storage_class", self.storage_class, storage_class),
-            ("write_quorum", self.write_quorum, write_quorum),
-        ):
-            if asked is not None and asked != stored:
-                shown = [repr(v) if isinstance(v, str) else str(v) for v in (stored, asked)]
-                raise SpaceMismatch(f"{self.tenant}/{self.name}", field, shown[0], shown[1])
+        asked = {
+            "block_bytes": block_bytes,
+            "fingerprint": fingerprint,
+            "redundancy": redundancy,
+            "storage_class": storage_class,
+            "write_quorum": write_quorum,
+        }
+        stored = {name: getattr(self, name) for name in asked}
+        check_same(stored, asked, partial(SpaceMismatch, f"{self.tenant}/{self.name}"))
 
     def encode(self) -> bytes:
         """Returns the stored form: MessagePack of [version, {field: value}]."""

@@ -255,8 +255,8 @@ class Connection:
             handle.name,
             block_bytes=handle.block_bytes,
             redundancy=self.settings.space_redundancy,
-            ttl=self.settings.ttl_s,
-            priority=self.settings.priority,
+            ttl=self.settings.ttl_s or None,
+            priority=self.settings.priority or None,
             fingerprint=handle.fingerprint.text,
             create=True,
         )

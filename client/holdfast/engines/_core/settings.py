@@ -70,9 +70,11 @@ class EngineSettings(AliasedModel):
     """The redundancy of new spaces, such as "single", "mirror:2" or "ec:4+2". "auto" chooses one
     that survives the loss of a node from the number of hosts."""
     ttl_s: Annotated[int, Field(ge=0, le=2**32 - 1)] = 0
-    """Seconds after which the blocks of new spaces expire; 0 means never."""
+    """Seconds after which blocks expire. A space that has another value is refused. With 0, the
+    blocks of new spaces never expire, and any space is accepted."""
     priority: Annotated[int, Field(ge=0, le=255)] = 0
-    """The priority of new spaces. Blocks of higher priority are evicted later."""
+    """Blocks of higher priority are evicted later. Unless it is 0, a space that has another
+    priority is refused."""
     lookup_deadline_ms: Milliseconds = 500
     """How long a lookup may take before it counts as a miss."""
     load_deadline_ms: Milliseconds = 5_000

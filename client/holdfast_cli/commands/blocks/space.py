@@ -37,7 +37,8 @@ BlockSize = Annotated[
     ),
 ]
 TimeToLive = Annotated[
-    int, time_option("Time from a block's write until it expires, such as 12h; 0 means never.")
+    int | None,
+    time_option("Time from a block's write until it expires, such as 12h; by default 0: never."),
 ]
 _COLUMNS = ("space", "number", "block", "class", "redundancy", "ttl", "priority", "fingerprint")
 _USAGE_COLUMNS = ("memory used", "flash used")
@@ -53,21 +54,27 @@ def create(
     name: Name,
     block_bytes: BlockSize,
     redundancy: Annotated[
-        str,
+        str | None,
         typer.Option(
             help='"single", "mirror:2" for 2 replicas, "ec:4+2" for 4 data and 2 parity shards, '
-            'or "auto" to choose from the number of hosts.'
+            'or "auto" to choose from the number of hosts.',
+            show_default="single",
         ),
-    ] = "single",
-    ttl: TimeToLive = 0,
-    priority: Annotated[int, typer.Option(help="From 0 to 255; higher is evicted later.")] = 0,
+    ] = None,
+    ttl: TimeToLive = None,
+    priority: Annotated[
+        int | None, typer.Option(help="From 0, the default, to 255; higher is evicted later.")
+    ] = None,
     fingerprint: Annotated[
         str, typer.Option(help="Identifies the model, layout and data type of the blocks.")
     ] = "",
     storage_class: Annotated[
-        str,
-        typer.Option(help='"cache", or "durable" for blocks that are synced and never evicted.'),
-    ] = "cache",
+        str | None,
+        typer.Option(
+            help='"cache", or "durable" for blocks that are synced and never evicted.',
+            show_default="cache",
+        ),
+    ] = None,
     write_quorum: Annotated[
         int,
         typer.Option(help="Nodes that must sync a durable block; 0 means all."),
