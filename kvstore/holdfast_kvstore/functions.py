@@ -10,6 +10,8 @@ FUNCTION_PROPERTY = "holdfast.function"
 """The property that marks the topic of a function's events. Its value is the function's name."""
 SOURCE_PROPERTY = "holdfast.function.topic"
 """The property that names the source topic, if the function also reads one."""
+MODULE_PROPERTY = "holdfast.function.module"
+"""The property that tells apart functions which have only their name in Python in common."""
 BASELINE_PROPERTY = "holdfast.function.baseline"
 """The property that is set to the source topic's name once the function has committed an offset in
 every partition. A partition without an offset must then have been added later, so the function

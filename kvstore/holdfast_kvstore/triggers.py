@@ -13,6 +13,8 @@ from holdfast_kvstore.objects.names import check_volume_name, encode_literal, sh
 from holdfast_kvstore.settings.units import parse_duration
 from holdfast_proto.triggers_pb2 import TriggerSpec
 
+RESET_KINDS = ("rollback", "overflow")
+"""The kinds of events after which any file may have changed or been deleted."""
 KINDS = ("put", "write", "attributes", "mkdir", "delete", "rollback", "overflow")
 """The kinds of events on a volume. A rename is a delete and a put."""
 EVENT_TYPE_PREFIX = "holdfast."

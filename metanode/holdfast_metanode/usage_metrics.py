@@ -16,6 +16,7 @@ from holdfast_kvstore.runtime.metrics import Metric
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import offsets, topics
+from holdfast_metanode.state.streams.functions import held_ms, is_inbox
 from holdfast_metanode.state.streams.table_progress import describe_table
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import accounts_pb2
@@ -85,6 +86,7 @@ METRICS = (
         "function",
         ("tenant", "function"),
         lost_events="Events that the function's topic has dropped before a worker got them",
+        held_seconds="How long the retention of the function's topic has waited for the function",
     ),
     Metric(
         "usage_omitted",
@@ -116,7 +118,7 @@ def usage_values(
         "space": (_spaces(view, names, loads), sum(tenant.spaces for tenant in records)),
         "volume": (_volumes(view, names), sum(usage.volumes for usage in usages.values())),
         "topic": (_topics(view, names, now_ms), sum(usage.topics for usage in usages.values())),
-        "function": (_functions(view, names, functions), len(functions)),
+        "function": (_functions(view, names, functions, now_ms), len(functions)),
     }
     values: dict[str, Any] = {metric.name: {} for metric in METRICS}
     for kind, (rows, count) in kinds.items():
@@ -221,17 +223,16 @@ def _topic_functions(view: StateView, names: dict[int, str]) -> Iterator[TopicRe
         )
     )
     for topic in filter(None, islice(candidates, _SCANNED_MAX)):
-        function = topic.properties.get(FUNCTION_PROPERTY)
-        if topic.name == f"fn.{function}" and SOURCE_PROPERTY in topic.properties:
+        if is_inbox(topic) and SOURCE_PROPERTY in topic.properties:
             yield topic
 
 
 def _functions(
-    view: StateView, names: dict[int, str], inboxes: Iterable[TopicRecord]
+    view: StateView, names: dict[int, str], inboxes: Iterable[TopicRecord], now_ms: int
 ) -> Iterator[_Row]:
     reader, partitions_left = view.reader, _SCANNED_MAX
     for inbox in inboxes:
-        source, lost = None, 0
+        source, lost, waited_ms = None, 0, 0
         with contextlib.suppress(InvalidArgument):  # A tenant may have set an invalid name.
             name = inbox.properties[SOURCE_PROPERTY]
             source = topics.find_topic(reader, inbox.tenant_number, name)
@@ -243,8 +244,11 @@ def _functions(
             for number, held in enumerate(topics.with_ranges(reader, source).ranges):
                 done = progress.get(number) or first_progress(inbox.properties, held.start_offset)
                 lost += done.lost_before(held.start_offset, held.restore_gaps)
+                waited_ms = max(waited_ms, held_ms(reader, source, number, done.offset, now_ms))
         labels = (names[inbox.tenant_number], inbox.properties[FUNCTION_PROPERTY])
-        yield _Row((False, lost), labels, {"lost_events": lost})
+        yield _Row(
+            (waited_ms > 0, lost), labels, {"lost_events": lost, "held_seconds": waited_ms // 1000}
+        )
 
 
 def _sums(

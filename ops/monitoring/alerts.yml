@@ -203,6 +203,12 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Volume {{ $labels.volume }} of tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its quota"
+      - alert: HoldfastFunctionHoldsRetention
+        expr: max without (instance) (holdfast_metanode_function_held_seconds) > 1200
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Function {{ $labels.function }} of tenant {{ $labels.tenant }} has held back its topic's retention for {{ $value | humanizeDuration }}, and loses events at the topic's function_hold_ms: start more workers"
       - alert: HoldfastFunctionLosesEvents
         # The count has grown within the hour, whichever member was the leader.
         expr: max without (instance) (holdfast_metanode_function_lost_events) > 0 unless max without (instance) (holdfast_metanode_function_lost_events) <= max without (instance) (last_over_time(holdfast_metanode_function_lost_events[1h] offset 1h))

@@ -94,6 +94,19 @@ tests:
       - {alertname: HoldfastFunctionLosesEvents, eval_time: 135m, exp_alerts: []}
       - {alertname: HoldfastFunctionLosesEvents, eval_time: 155m, exp_alerts: []}
 
+  - name: a function that holds back retention is reported
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_function_held_seconds{instance="a",tenant="t",function="stuck"}', values: 0+60x40}
+      - {series: 'holdfast_metanode_function_held_seconds{instance="a",tenant="t",function="busy"}', values: 5x40}
+    alert_rule_test:
+      - {alertname: HoldfastFunctionHoldsRetention, eval_time: 25m, exp_alerts: []}
+      - alertname: HoldfastFunctionHoldsRetention
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: t, function: stuck}
+            exp_annotations: {summary: "Function stuck of tenant t has held back its topic's retention for 35m 0s, and loses events at the topic's function_hold_ms: start more workers"}
+
   - name: a table that stays behind is reported, and one that catches up with old records is not
     interval: 1m
     input_series:

@@ -43,6 +43,8 @@ class FunctionSpec:
     """0 if the function takes one event, and not a list."""
     batch_wait_s: float
     batch_bytes: int
+    module: str = ""
+    """The module that defines the function. Empty if `name` was given."""
 
 
 def function(
@@ -130,7 +132,8 @@ def _marked(handler: Handler, spec: FunctionSpec) -> Handler:
         inspect.signature(handler, follow_wrapped=False).bind("event", "context")
     except TypeError:
         raise InvalidArgument(f"{name} must take two arguments: event and context") from None
-    setattr(handler, SPEC_ATTRIBUTE, replace(spec, name=name))
+    module = "" if spec.name else str(handler.__module__)
+    setattr(handler, SPEC_ATTRIBUTE, replace(spec, name=name, module=module))
     return handler
 
 

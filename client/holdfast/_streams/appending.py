@@ -11,6 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from holdfast._meta import metadata_methods as methods
+from holdfast._streams.inspecting import Inspector
 from holdfast._streams.values import Appended, AppendedWithTime, PipelinedBatch, error_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
@@ -30,7 +31,6 @@ from holdfast_kvstore.streams.batches import (
     Contents,
     Data,
     Summary,
-    inspect,
     is_compressed,
 )
 from holdfast_proto import namespace_pb2 as ns
@@ -248,9 +248,11 @@ def _pipelined(items: Sequence[Item]) -> Iterator[int]:
 def _checked(items: Sequence[Item], failed: dict[int, HoldfastError]) -> dict[str, list[_Batch]]:
     """Returns the valid items by topic, and stores the errors of the others in `failed`."""
     by_topic: dict[str, list[_Batch]] = defaultdict(list)
+    inspector = Inspector()
     for index, (name, partition, data) in enumerate(items):
         try:
-            batch = _Batch(index, *_inspect(name, partition, data))
+            _check_item(name, partition, data)
+            batch = _Batch(index, *inspector.inspect(partition, data))
         except HoldfastError as error:
             failed[index] = error
         else:
@@ -258,7 +260,7 @@ def _checked(items: Sequence[Item], failed: dict[int, HoldfastError]) -> dict[st
     return by_topic
 
 
-def _inspect(name: str, partition: int, data: Data) -> tuple[Data, Summary, Contents]:
+def _check_item(name: str, partition: int, data: Data) -> None:
     check_partition(name, partition)
     if not isinstance(data, Data):
         raise InvalidArgument(
@@ -270,7 +272,6 @@ def _inspect(name: str, partition: int, data: Data) -> tuple[Data, Summary, Cont
             f"{limits.BATCH_BYTES_MAX}",
             reason=Reason.BATCH_TOO_LARGE,
         )
-    return inspect(partition, data)
 
 
 def _parts(name: str, batches: list[_Batch]) -> Iterator[_Part]:

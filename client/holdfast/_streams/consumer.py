@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from time import monotonic
 
 from holdfast._streams.streams import Streams
 from holdfast._streams.values import Fetched
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound
+from holdfast.errors import FailedPrecondition, HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.limits import FETCH_WAIT_MS_MAX
 from holdfast_kvstore.streams.records import Record, decode_batches
 
-_LOG = logging.getLogger("holdfast")
 PARTITION_BYTES = 1 << 20
 _POLL_BYTES = 8 << 20
 _DECODED_BYTES = 64 << 20
@@ -60,6 +58,8 @@ class Consumer:
             raise InvalidArgument("partitions is empty: name at least one, or leave it out")
         for partition, offset in () if isinstance(start, str) else start.items():
             self.seek(partition, offset)
+        if group is not None:
+            streams.check_can_commit(group, [topic])
         for stored in () if group is None else streams.committed(group, topic, with_negative=True):
             offset = stored.start_offset if stored.offset == _EARLIEST else stored.offset
             if stored.partition in self._positions and offset >= 0:
@@ -79,8 +79,18 @@ class Consumer:
         self._positions[partition] = offset
         self._sought.add(partition)
 
+    def skip_missed(self) -> None:
+        """Continues at the oldest record in each partition whose next records have been deleted."""
+        for held in self._streams.describe(self._topic).ranges:
+            if self._positions.get(held.partition, held.start_offset) < held.start_offset:
+                self.seek(held.partition, held.start_offset)
+
     def poll(self, wait_s: float = 1.0, max_records: int | None = None) -> list[Record]:
-        """Returns the next records, in order within each partition, or none after `wait_s`."""
+        """Returns the next records, in order within each partition, or none after `wait_s`.
+
+        If records were deleted before they were read, it raises FailedPrecondition with the reason
+        "offset_out_of_range", until you call `skip_missed` or `seek`.
+        """
         if max_records is not None:
             check_integer("max_records", max_records, 1, 2**63 - 1)
         records, nbytes = [], 0
@@ -121,24 +131,20 @@ class Consumer:
     def _next(self, wait_s: float) -> Iterator[Record]:
         if self._follows_all and monotonic() - self._described_at_s > _REFRESH_S:
             for added in self._streams.describe(self._topic).ranges[len(self._positions) :]:
-                self._positions[added.partition] = added.start_offset
+                self._positions[added.partition] = 0
             self._described_at_s = monotonic()
         wanted = [(self._topic, *place, PARTITION_BYTES) for place in self._positions.items()]
         self._turn = (self._turn + 1) % len(wanted)
         wanted = wanted[self._turn :] + wanted[: self._turn]
         results = self._streams.fetch(wanted, max_bytes=_POLL_BYTES, wait_s=wait_s)
         found: list[Iterator[Record]] = []
-        has_skipped = False
         for (_, partition, offset, _), result in zip(wanted, results, strict=True):
             if isinstance(result, HoldfastError):
-                self._positions[partition], has_skipped = start_after_loss(result, offset), True
-            elif result.topic_id != self._topic_id:
-                raise NotFound(
-                    f"topic {self._topic!r} was deleted and created again", reason=Reason.NO_TOPIC
-                )
-            elif result.data:
+                raise _explained(result, offset)
+            check_same_topic(result, self._topic, self._topic_id)
+            if result.data:
                 found.append(records_from(result, partition, offset))
-        return self._next(0) if has_skipped and not found else chain.from_iterable(found)
+        return chain.from_iterable(found)
 
 
 def records_from(fetched: Fetched, partition: int, offset: int) -> Iterator[Record]:
@@ -152,9 +158,18 @@ def size_of(record: Record) -> int:
     return _RECORD_BYTES + len(record.key or b"") + len(record.value or b"") + headers
 
 
-def start_after_loss(error: HoldfastError, offset: int) -> int:
-    """Returns where to continue if the records at `offset` were deleted. Raises any other error."""
-    if offset >= (start := int(error.details.get("start_offset", offset))):
-        raise error
-    _LOG.warning("records were deleted before they were read: %s", error)
-    return start
+def check_same_topic(fetched: Fetched, name: str, topic_id: int) -> None:
+    """Raises NotFound if records come from a later topic of the same name."""
+    if fetched.topic_id != topic_id:
+        raise NotFound(f"topic {name!r} was deleted and created again", reason=Reason.NO_TOPIC)
+
+
+def _explained(error: HoldfastError, offset: int) -> HoldfastError:
+    """Adds advice to the error of a fetch, if the records at `offset` have been deleted."""
+    if offset >= int(error.details.get("start_offset", offset)):
+        return error
+    return FailedPrecondition(
+        f"records were deleted before they were read, as {error.message}. To continue without "
+        "them, call `Consumer.skip_missed`, or pass --skip-missed to `holdfast topic consume`",
+        **error.details,
+    )

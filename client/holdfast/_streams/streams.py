@@ -13,6 +13,7 @@ from holdfast._streams.values import (
     Fetched,
     GroupOffset,
     TopicInfo,
+    check_topic_has,
     group_offset_of,
     info_of,
 )
@@ -27,11 +28,13 @@ from holdfast_kvstore.streams.limits import (
     FETCH_ITEMS_MAX,
     METADATA_BYTES_MAX,
     OFFSET_END,
+    TOPICS_MAX,
     check_group_name,
     check_membership,
     check_topic_name,
+    is_topic_name,
 )
-from holdfast_kvstore.streams.settings import LEVEL_10_SETTINGS, SETTINGS, check_settings, given
+from holdfast_kvstore.streams.settings import SETTINGS, check_settings, given
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
@@ -81,12 +84,14 @@ class Streams:
         table: str | None = None,
         table_interval_ms: int | None = None,
         table_hold_ms: int | None = None,
+        function_hold_ms: int | None = None,
     ) -> TopicInfo:
         """Creates a topic. Raises AlreadyExists. `TopicInfo` explains the other settings.
 
         Args:
             name: 1 to 249 letters, digits, ".", "_" and "-".
-            exist_ok: Whether to return a topic that exists, which keeps its settings.
+            exist_ok: Whether to return a topic that exists. If a setting that is given differs
+                from the topic's, the call raises FailedPrecondition.
             partitions: From 1, the default, to 1024.
             retention_ms: How long a record is kept after its append: 7 days by default, or -1.
             retention_bytes: How much each partition keeps; by default -1, which means no limit.
@@ -113,12 +118,16 @@ class Streams:
             "table": table,
             "table_interval_ms": table_interval_ms,
             "table_hold_ms": table_hold_ms,
+            "function_hold_ms": function_hold_ms,
         }
         request = _request(name, properties, settings, audit)
         request.exist_ok = bool(exist_ok)
         set_redundancy(request, redundancy, force)
         topic = self._change(methods.CREATE_TOPIC, request)
-        return info_of(topic) if exist_ok else _confirmed(topic, request)
+        if exist_ok:
+            others = {"properties": properties, "redundancy": redundancy, "audit": audit}
+            check_topic_has(info_of(topic), settings | others)
+        return _confirmed(topic, request)
 
     def configure(
         self,
@@ -268,6 +277,13 @@ class Streams:
         page = self._namespace.call(methods.LIST_OFFSETS, behind_all_topics)
         return tuple(page.readable) or ("*",)  # An earlier release leaves `readable` empty.
 
+    def check_can_commit(self, group: str, topics: Iterable[str]) -> None:
+        """Raises QuotaExceeded if the tenant's metadata limit would refuse the group's offsets."""
+        check_group_name(group)
+        if names := [it for it in topics if is_topic_name(it)]:
+            query = pb.TopicQuery(group=group, topics=names[:TOPICS_MAX], is_joining=True)
+            self._namespace.call(methods.LIST_OFFSETS, query)
+
     def store_membership(self, group: str, data: bytes) -> None:
         """Stores a coordinator's description of a group's members for five minutes.
 
@@ -335,7 +351,7 @@ def _confirmed(topic: pb.TopicRecord, request: pb.TopicRequest) -> TopicInfo:
         raise VersionSkew("the audit level of topics on metadata nodes", "level 9", "an older one")
     for name in asked:
         if getattr(info, name) != asked[name]:
-            level = 10 if name in LEVEL_10_SETTINGS else 9
+            level = SETTINGS[name].level
             raise VersionSkew(
                 f"{name} of topics on metadata nodes", f"level {level}", "an older one"
             )

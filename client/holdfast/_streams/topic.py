@@ -6,11 +6,10 @@ import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from holdfast._streams.consumer import PARTITION_BYTES, Consumer, records_from, start_after_loss
+from holdfast._streams.consumer import PARTITION_BYTES, Consumer, check_same_topic, records_from
 from holdfast._streams.streams import Streams
 from holdfast._streams.values import Position, TopicInfo
 from holdfast._volumes.batcher import checked, split_by_size
-from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_kvstore.streams.records import (
@@ -154,23 +153,22 @@ class Topic:
     def read(
         self, partition: int, start: int | None = None, end: int | None = None
     ) -> Iterator[Record]:
-        """Yields the records that a partition has now, from offset `start` to before `end`."""
+        """Yields the records that a partition has now, from offset `start` to before `end`.
+
+        Raises FailedPrecondition if some of them are deleted before it gets there.
+        """
         ranges = (info := self.describe()).ranges
         check_integer("partition", partition, 0, len(ranges) - 1)
         offset, last = ranges[partition].start_offset, ranges[partition].end_offset
         offset, last = max(offset, start or 0), last if end is None else min(last, end)
         while offset < last:
-            (fetched,) = self._streams.fetch([(self.name, partition, offset, PARTITION_BYTES)])
-            if isinstance(fetched, HoldfastError):
-                offset = start_after_loss(fetched, offset)
-            elif fetched.topic_id != info.id:  # The topic was deleted and created again.
-                return
-            else:
-                for record in records_from(fetched, partition, offset):
-                    if (record.offset or 0) >= last:  # Offsets can have gaps.
-                        return
-                    yield record
-                offset = fetched.next_offset
+            (result,) = self._streams.fetch([(self.name, partition, offset, PARTITION_BYTES)])
+            check_same_topic(fetched := checked(result), self.name, info.id)
+            for record in records_from(fetched, partition, offset):
+                if (record.offset or 0) >= last:  # Offsets can have gaps.
+                    return
+                yield record
+            offset = fetched.next_offset
 
     def consumer(
         self,
@@ -186,6 +184,9 @@ class Topic:
             start: Where it begins in a partition without a committed offset: "earliest", "latest",
                 or offsets by partition.
             partitions: Those to read; by default all, including any that are added later.
+
+        Raises:
+            QuotaExceeded: The group is new, and the tenant's metadata limit leaves no room for it.
         """
         return Consumer(self._streams, self.name, group, start, partitions)
 

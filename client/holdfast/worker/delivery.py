@@ -24,6 +24,7 @@ from holdfast.worker.backlog import Backlog, Key, Pending
 from holdfast.worker.losses import LossCounter
 from holdfast.worker.process import LOAD_S_MAX, FunctionProcess
 from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_kvstore.triggers import RESET_KINDS
 
 _LOG = structlog.get_logger("worker")
 _POLL_S = 0.5
@@ -122,8 +123,9 @@ class Delivery:
             assert not is_paused, "a paused partition yields no record"
             record = _event(message)
             pending = Pending(_position(message, 1), record, not is_source, monotonic())
-            pending.hops, pending.nbytes = parsed_event(record).hops, _size_of(record)
-            if spec.batch_size and pending.hops < spec.max_hops:
+            event = parsed_event(record)
+            pending.hops, pending.nbytes = event.hops, _size_of(record)
+            if spec.batch_size and not _refusal(spec, event):
                 pending.batch_size = spec.batch_size
                 pending.due_s += spec.batch_wait_s
             return pending
@@ -231,11 +233,8 @@ class Delivery:
         """Delivers or dead-letters one event. Returns None, or the seconds until a retry."""
         spec, event = self._spec, parsed_event(record)
         log = _LOG.bind(function=spec.name, id=event.id, path=event.path)
-        if event.hops >= spec.max_hops:
-            pending.error = (
-                f"it reached the hop limit of {spec.max_hops}: functions seem to trigger each "
-                "other in a loop"
-            )
+        if refusal := _refusal(spec, event):
+            pending.error = refusal
         elif pending.attempts <= spec.retries + pending.extra_attempts:
             pending.attempts += 1
             pending.error = self._call([pending])
@@ -275,6 +274,21 @@ class Delivery:
             if key in self._paused:
                 self._paused.remove(key)
                 consumer.resume([partition])
+
+
+def _refusal(spec: FunctionSpec, event: Event) -> str:
+    """Returns why an event becomes a dead letter without a call, or an empty string."""
+    if event.hops >= spec.max_hops:
+        return (
+            f"it reached the hop limit of {spec.max_hops}: functions seem to trigger each other in "
+            "a loop"
+        )
+    if spec.volume and event.kind in RESET_KINDS and event.kind not in spec.kinds:
+        return (
+            f"files may have been deleted without events, in a change of the kind {event.kind!r}: "
+            "add that to the function's kinds, check there which files still exist, and replay"
+        )
+    return ""
 
 
 def _position(message: Message, step: int) -> TopicPartition:

@@ -14,20 +14,17 @@ import structlog
 from confluent_kafka import KafkaException
 
 from holdfast import (
-    AlreadyExists,
     Cluster,
     HoldfastError,
-    InvalidArgument,
     NotFound,
-    Topic,
     Unauthenticated,
     Unavailable,
 )
 from holdfast._functions.declaration import FunctionSpec
-from holdfast._functions.registry import dead_letter_topic, resource_name
+from holdfast._functions.registry import resource_name
 from holdfast.worker.delivery import Delivery
 from holdfast.worker.process import Connection, FunctionProcess, NotLoadedError
-from holdfast_kvstore.functions import BASELINE_PROPERTY, FUNCTION_PROPERTY, SOURCE_PROPERTY
+from holdfast.worker.registration import register
 
 _LOG = structlog.get_logger("worker")
 _CHECK_S = 5
@@ -35,10 +32,6 @@ _CONNECT_S = 30
 _TRIM_S = 3600
 _KEPT_MS = 7 * 86_400_000
 """Events that are done are kept this long, for replays."""
-_PARTITIONS = 16
-_BATCH_BYTES = 8 << 20
-"""The batch size limit of a function's topics. It is the highest allowed value, because records of
-any other topic may be copied to them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +53,9 @@ class Worker:
         self.stopping = threading.Event()
         """Set it to make `run` return, once the calls in progress have ended."""
 
-    def run(self, on_ready: Callable[[list[str]], None]) -> None:
+    def run(self, on_ready: Callable[[list[str]], None], replace: bool = False) -> None:
         """Runs the functions until `stopping` is set. Raises if the first load of the file fails,
-        the key stops working, or a function is deleted."""
+        the key stops working, or a function is deleted. `replace` is as for `register`."""
         with contextlib.ExitStack() as stack:
             cluster = stack.enter_context(self._connection.open())
 
@@ -76,7 +69,7 @@ class Worker:
             processes = [new_process()]
             specs = list(processes[0].specs.values())
             for spec in specs:
-                register(cluster, spec)
+                register(cluster, spec, replace)
             slots = [spec for spec in specs for _ in range(spec.concurrency)]
             processes += [new_process() for _ in slots[1:]]
             threads = stack.enter_context(ThreadPoolExecutor(len(slots), "holdfast-function"))
@@ -170,68 +163,3 @@ def _trim(cluster: Cluster, name: str) -> None:
         offset = min(done.offset, done.end_offset if recent is None else recent[0])
         if offset > done.start_offset:
             topic.delete_records(done.partition, offset)
-
-
-def register(cluster: Cluster, spec: FunctionSpec) -> None:
-    """Creates the topics and the trigger of a function. Every worker does so when it starts.
-
-    Changes nothing if the function is registered as it is declared.
-    """
-    name, dead = resource_name(spec.name), dead_letter_topic(spec.name)
-    if spec.topic in (name, dead):
-        raise InvalidArgument(f"function {spec.name!r} cannot read its own topic {spec.topic!r}")
-    if spec.volume:
-        cluster.volume(spec.volume)
-    if spec.topic:
-        cluster.topic(spec.topic)
-    _open_topic(cluster, dead, 1, spec.name)
-    inbox = _open_topic(cluster, name, _PARTITIONS, spec.name)
-    if spec.topic:
-        if any(trigger.name == name for trigger in cluster.triggers.list()):
-            with contextlib.suppress(NotFound):
-                cluster.triggers.delete(name)
-    else:
-        cluster.triggers.create(
-            name,
-            topic=name,
-            volume=spec.volume,
-            prefix=spec.prefix,
-            suffix=spec.suffix,
-            kinds=spec.kinds,
-            schedule=spec.schedule,
-            backfill=spec.backfill,
-            replace=True,
-        )
-    properties = inbox.describe().properties
-    wanted = dict.fromkeys((SOURCE_PROPERTY, BASELINE_PROPERTY), spec.topic)
-    if any(properties.get(key, "") != spec.topic for key in wanted):
-        if spec.topic:
-            _commit_baseline(cluster, name, spec.topic)
-        inbox.configure(properties=wanted)
-
-
-def _commit_baseline(cluster: Cluster, group: str, topic: str) -> None:
-    """Commits the start offsets, so that records dropped earlier do not count as lost."""
-    ranges = cluster.streams.describe(topic).ranges
-    known = {it.partition for it in cluster.streams.committed(group, [topic])}
-    starts = {(topic, it.partition): it.start_offset for it in ranges if it.partition not in known}
-    for error in cluster.streams.commit_offsets(group, starts).values():
-        raise error
-
-
-def _open_topic(cluster: Cluster, name: str, partitions: int, function: str) -> Topic:
-    """Opens or creates a function's topic. It has no retention: workers delete finished events."""
-    try:
-        topic = cluster.topic(name)
-    except NotFound:
-        topic = cluster.topic(
-            name,
-            create=True,
-            partitions=partitions,
-            retention_ms=-1,
-            max_batch_bytes=_BATCH_BYTES,
-            properties={FUNCTION_PROPERTY: function},
-        )
-    if topic.describe().properties.get(FUNCTION_PROPERTY) != function:
-        raise AlreadyExists(f"topic {name!r} belongs to no function: give {function} another name=")
-    return topic

@@ -62,7 +62,6 @@ _MERGED = {
     "holdfast.engines.vllm_tier.rows": "identity",
     "holdfast.local_cluster.daemon_configs": "durable_flash gateways",
     "holdfast.local_cluster.security": "certificates",
-    "holdfast.worker.worker": "registration",
     "holdfast_cli.checks.cluster": "capacity problems redundancy",
     "holdfast_cli.checks.devices": "clock fuse gpu",
     "holdfast_cli.deploy.generate": "kubernetes",

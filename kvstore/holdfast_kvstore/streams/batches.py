@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import struct
-import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX
 from holdfast_native import RecordsError, RecordsTooLargeError, crc32c, inspect_batch, place_batches
 from holdfast_proto import streams_pb2 as pb
 
@@ -27,10 +27,6 @@ CODEC_MASK = 0x07
 _CODEC_MAX = 4
 LOG_APPEND_TIME, _TRANSACTIONAL = 0x08, 0x30
 _TIMESTAMP_MAX_START = 35
-_INSPECTED_BYTES_MAX = 16 << 20
-_INSPECTED_EXPANSION_MAX = 256
-"""To check a batch, it is decompressed to at most this multiple of its size, and at most
-`_INSPECTED_BYTES_MAX`. A small batch therefore cannot cause much work."""
 _FRAME = struct.Struct(">8xi45xi")
 
 
@@ -111,8 +107,10 @@ def is_compressed(batch: object) -> bool:
     return bool(batch[CRC_END + 1] & CODEC_MASK)
 
 
-def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
-    """Validates a batch. Its records are checked too, unless they are too large to decompress.
+def inspect(
+    partition: int, batch: Data, expanded_bytes_max: int = EXPANDED_BYTES_MAX
+) -> tuple[Data, Summary, Contents]:
+    """Validates a batch and its records. Raises InvalidArgument or RecordsTooLargeError.
 
     The returned batch is the one to store. It is a corrected copy if its largest timestamp was
     wrong or unset, or if it claimed LogAppendTime, which only a topic's setting can give it.
@@ -122,17 +120,11 @@ def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
         batch = bytearray(batch)
         batch[CRC_END + 1] ^= LOG_APPEND_TIME
         seal(batch)
-    summary, limit = summarize(partition, batch), 0
-    if is_compressed(batch):
-        limit = min(_INSPECTED_BYTES_MAX, _INSPECTED_EXPANSION_MAX * len(batch))
+    summary = summarize(partition, batch)
     try:
-        timestamp_min, timestamp_max, lacks_key = inspect_batch(batch, limit)
+        timestamp_min, timestamp_max, lacks_key = inspect_batch(batch, expanded_bytes_max)
     except RecordsTooLargeError:
-        timestamp_min, timestamp_max, lacks_key = 2**63 - 1, summary.timestamp_max, False
-        first_ms = Header._make(HEADER.unpack_from(batch)).first_timestamp
-        # Fix a maximum timestamp that is clearly too low, or searches by time would skip the batch.
-        if timestamp_max < first_ms:
-            timestamp_max = max(first_ms, time.time_ns() // 1_000_000)
+        raise
     except RecordsError as error:
         raise _invalid(f"is malformed: {error}") from None
     if timestamp_max != summary.timestamp_max:

@@ -30,7 +30,7 @@ RETENTION_MS_DEFAULT = 7 * 86_400_000
 BATCH_BYTES_DEFAULT = (1 << 20) + 12
 BATCH_BYTES_MAX = 8 << 20
 EXPANDED_BYTES_MAX = 128 << 20
-"""A batch whose records expand to more is neither decoded nor compacted."""
+"""A batch whose records expand to more is not appended, decoded or compacted."""
 BATCHES_PER_OPERATION_MAX = 1024
 INLINE_BYTES_MAX = 16 << 10
 """Up to this size, the batches of one append are stored inline in the Raft command."""
@@ -45,9 +45,14 @@ _GROUP_NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 """Matches printable text. `str.isprintable` is avoided, as it varies between Python versions."""
 
 
+def is_topic_name(name: object) -> bool:
+    """Returns whether Kafka would accept the name."""
+    return isinstance(name, str) and bool(_TOPIC_NAME.fullmatch(name)) and name not in (".", "..")
+
+
 def check_topic_name(name: object) -> None:
     """Raises InvalidArgument unless Kafka would accept the name."""
-    if not isinstance(name, str) or not _TOPIC_NAME.fullmatch(name) or name in (".", ".."):
+    if not is_topic_name(name):
         raise InvalidArgument(
             f"topic name {shortened(str(name))} is not valid: use 1 to 249 letters, digits, "
             "'.', '_' and '-'",

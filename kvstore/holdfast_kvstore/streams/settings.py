@@ -27,6 +27,8 @@ class Setting(NamedTuple):
     choices: tuple[str, ...] = ()
     least: int = 0
     most: int = UNLIMITED_MS
+    level: int = 9
+    """The feature level that a value other than the default needs."""
 
 
 SETTINGS = {
@@ -40,14 +42,12 @@ SETTINGS = {
     ),
     "timestamp_before_max_ms": Setting("message.timestamp.before.max.ms", UNLIMITED_MS),
     "timestamp_after_max_ms": Setting("message.timestamp.after.max.ms", UNLIMITED_MS),
-    "offsets_retention_ms": Setting(None, UNLIMITED_MS, least=1000),
-    "table": Setting(None, ""),
-    "table_interval_ms": Setting(None, 10_000, least=100, most=900_000),
-    "table_hold_ms": Setting(None, 7 * 86_400_000),
+    "offsets_retention_ms": Setting(None, UNLIMITED_MS, least=1000, level=10),
+    "table": Setting(None, "", level=10),
+    "table_interval_ms": Setting(None, 10_000, least=100, most=900_000, level=10),
+    "table_hold_ms": Setting(None, 7 * 86_400_000, level=10),
+    "function_hold_ms": Setting(None, 7 * 86_400_000, level=11),
 }
-LEVEL_10_SETTINGS = frozenset(
-    ("offsets_retention_ms", "table", "table_interval_ms", "table_hold_ms")
-)
 
 
 def check_settings(values: Mapping[str, Any]) -> None:
@@ -115,6 +115,16 @@ def retention_of(topic: pb.TopicRecord) -> tuple[int, int]:
     if topic.settings.cleanup_policy == "compact":
         return -1, -1
     return topic.retention_ms, topic.retention_bytes
+
+
+def is_excess(topic: pb.TopicRecord, partition: pb.PartitionRecord, first: pb.Segment) -> bool:
+    """Returns whether a partition has `retention_bytes` even without its first segment."""
+    return 0 <= retention_of(topic)[1] <= partition.bytes - first.bytes
+
+
+def kept_ms(topic: pb.TopicRecord, partition: pb.PartitionRecord, first: pb.Segment) -> int:
+    """Returns how long retention keeps a partition's first segment; -1 means no limit."""
+    return 0 if is_excess(topic, partition, first) else retention_of(topic)[0]
 
 
 def table_hold_ms(topic: pb.TopicRecord, partition: pb.PartitionRecord, segment: pb.Segment) -> int:

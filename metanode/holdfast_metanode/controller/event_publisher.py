@@ -26,6 +26,8 @@ _PAGE = 100
 _STEPS_MAX = 16
 """The most steps in progress at a time. Each tenant has at most one."""
 _RETRY_S = 1.0
+_WAIT_S_MAX = 5.0
+"""The longest pause of a trigger that waits for its function. It grows while that is inactive."""
 _TURN_S = 5.0
 _STEP_OPERATIONS = 100
 """The number of operations that one step is charged in its tenant's fair share."""
@@ -42,7 +44,7 @@ class EventPublisher:
         self._slots = asyncio.Semaphore(_STEPS_MAX)
         self._busy_tenants: set[int] = set()
         self._paused_until_s: dict[int, float] = {}
-        """When to retry each trigger whose last step failed, by the trigger's id."""
+        """When to retry each trigger whose last step failed or waited, by the trigger's id."""
         self.counts = {"trigger_events": 0, "trigger_failures": 0}
         """Counters by metric name. Any thread may read them."""
 
@@ -98,7 +100,9 @@ class EventPublisher:
             return
         try:
             async with member.scheduler.turn(tenant_number, weight, _STEP_OPERATIONS, _TURN_S):
-                command = records.Command(publish_events=self._next_events(tenant_number, name))
+                if (events_command := self._next_events(tenant_number, name)) is None:
+                    return
+                command = records.Command(publish_events=events_command)
                 if not (await member.proposer.propose(command)).HasField("trigger"):
                     events = command.publish_events.progress.events - trigger.progress.events
                     self.counts["trigger_events"] += max(0, events)
@@ -111,13 +115,18 @@ class EventPublisher:
         self.counts["trigger_failures"] += 1
         self._paused_until_s[trigger.id] = time.monotonic() + _RETRY_S
 
-    def _next_events(self, tenant_number: int, name: str) -> records.PublishEvents:
+    def _next_events(self, tenant_number: int, name: str) -> records.PublishEvents | None:
+        """Returns the command for a trigger's next step, or None if it waits for its function."""
         member, now_ms = self._member, self._member.clock.unix_ms()
         check_store_room(member)
         with member.machine.view() as view:
             trigger = triggers.get_trigger(view.reader, tenant_number, name)
             topic = triggers.target_of(view.reader, trigger, now_ms)
             step = Step(view.reader, trigger, now_ms)
+        if step.waits_since_ms is not None and step.progress == trigger.progress:
+            pause_s = min(max((now_ms - step.waits_since_ms) / 8000, _POLL_S), _WAIT_S_MAX)
+            self._paused_until_s[trigger.id] = time.monotonic() + pause_s
+            return None
         command = records.PublishEvents(
             tenant_number=tenant_number,
             name=name,

@@ -42,6 +42,8 @@ PROMPTS = 11
 """Adds the counts of prompts, from which hit rates are computed."""
 RESTORED_KEYS = PROMPTS
 """Adds the operator's choice on the keys of a restored state, and the place of each backup."""
+FUNCTIONS = PROMPTS
+"""Functions hold back their topics' retention, and their triggers order the events of trees."""
 
 LEVEL_MAX = PROMPTS
 """The highest level that this build supports. Each command carries the level that it needs."""

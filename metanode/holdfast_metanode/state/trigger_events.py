@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from copy import copy
 from datetime import UTC, datetime
 from itertools import islice
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from holdfast_kvstore.namespace.tree import DIRECTORY, Tree
 from holdfast_kvstore.objects.limits import STORED_PATH_BYTES_MAX
-from holdfast_kvstore.triggers import EVENT_TYPE_PREFIX, next_tick_ms
+from holdfast_kvstore.triggers import EVENT_TYPE_PREFIX, RESET_KINDS, next_tick_ms
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
     count_changes,
@@ -19,6 +21,7 @@ from holdfast_metanode.state.namespace.change_log import (
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import list_page
 from holdfast_metanode.state.namespace.rows import Rows
+from holdfast_metanode.state.streams import functions, topics
 from holdfast_metanode.state.triggers import volume_of
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
@@ -28,6 +31,12 @@ _ROWS_MAX = 1000
 _BYTES_MAX = 128 << 10
 """A step ends after this many rows or bytes, because Raft's messages share the event loop."""
 _MISSED_TICKS_MAX = 100
+_TREES, _CHANGES = 1, 2
+"""Flags for two sorts of events: those about a whole tree, and those that create or change a path.
+
+A tree's files are spread over all partitions, so a function gets events of one sort only when it
+has finished those of the other. Deletes of files belong to neither, because deletes commute."""
+_Source = TypeVar("_Source")
 
 
 class Event(NamedTuple):
@@ -56,13 +65,35 @@ class Step:
         self.events: list[Event] = []
         self.progress = TriggerProgress()
         self.progress.CopyFrom(trigger.progress)
+        self.waits_since_ms: int | None = None
+        """Set if the next events must wait for a function: when that function was last active."""
+        topic = topics.find_topic(reader, trigger.tenant_number, trigger.spec.topic)
+        is_ordered = levels.has_level(reader, levels.FUNCTIONS)
+        self._inbox = topic if topic and is_ordered and functions.is_inbox(topic) else None
+        self._sorts = 0
         if not trigger.volume_id:
             self._tick()
         elif self.progress.HasField("scan"):
-            self._scan(volume_of(reader, trigger))
+            self._in_order(self._scan, volume_of(reader, trigger))
         else:
             self._follow(volume_of(reader, trigger))
         self.progress.events += len(self.events)
+
+    def _in_order(self, add: Callable[[_Source], None], source: _Source) -> bool:
+        """Calls `add`. If its events could overtake earlier ones, undoes it and returns False."""
+        before, count, self._sorts = copy(self.progress), len(self.events), 0
+        add(source)
+        if self._inbox is None or not self._sorts:
+            return True
+        if self._sorts | (before.unfinished or _CHANGES) == _TREES | _CHANGES:
+            if not count:
+                self.waits_since_ms = functions.busy_since_ms(self._reader, self._inbox)
+            if count or self.waits_since_ms is not None:
+                self.progress = before
+                del self.events[count:]
+                return False
+        self.progress.unfinished = self._sorts
+        return True
 
     def _tick(self) -> None:
         progress, schedule = self.progress, self._spec.schedule
@@ -73,18 +104,23 @@ class Step:
             progress.due_at_ms = next_tick_ms(schedule, after_ms)
 
     def _follow(self, volume: ns.VolumeRecord) -> None:
-        progress = self.progress
-        if progress.position < dropped_position(volume):
-            progress.position = volume.position
-            progress.overflows += 1
-            self._add_change(ns.ChangeRecord(kind="overflow", time_ms=self._now_ms))
+        if (position := self.progress.position) < dropped_position(volume):
+            self._in_order(self._overflow, volume)
             return
-        for change in islice(changes_after(self._reader, volume, progress.position), _ROWS_MAX):
-            progress.position = change.position
-            for part in self._parts_of(change):
-                self._add_change(part)
-            if self._nbytes > _BYTES_MAX or progress.HasField("scan"):
+        for change in islice(changes_after(self._reader, volume, position), _ROWS_MAX):
+            is_added = self._in_order(self._pass, change)
+            if not is_added or self._nbytes > _BYTES_MAX or self.progress.HasField("scan"):
                 return
+
+    def _overflow(self, volume: ns.VolumeRecord) -> None:
+        self.progress.position = volume.position
+        self.progress.overflows += 1
+        self._add_change(ns.ChangeRecord(kind="overflow", time_ms=self._now_ms))
+
+    def _pass(self, change: ns.ChangeRecord) -> None:
+        self.progress.position = change.position
+        for part in self._parts_of(change):
+            self._add_change(part)
 
     def _parts_of(self, change: ns.ChangeRecord) -> Iterator[ns.ChangeRecord]:
         """Yields a change. A rename becomes a delete and a put, one for each path's partition."""
@@ -108,18 +144,20 @@ class Step:
         outside the trigger's prefix, because the trigger's owner may not be allowed to see that
         path."""
         kind, path, prefix = change.kind, change.path, self._spec.prefix
-        is_everything = kind in ("rollback", "overflow")
+        is_everything = kind in RESET_KINDS
         if is_everything:
             self._start_scan("", change.hops)
-        if is_everything or (kind == "delete" and path.endswith("/")):
+        if is_tree := is_everything or (kind == "delete" and path.endswith("/")):
             if prefix.startswith(path):
                 path = prefix[: prefix.rfind("/") + 1]
             elif not path.startswith(prefix):
                 return
         elif not (path.startswith(prefix) and path.endswith(self._spec.suffix)):
             return
-        if kind not in self._spec.kinds:
+        # A rollback or an overflow stands for unknown deletes, so a trigger for deletes gets it.
+        if kind not in self._spec.kinds and not (is_everything and "delete" in self._spec.kinds):
             return
+        self._sorts |= _TREES if is_tree else 0 if kind == "delete" else _CHANGES
         data: dict[str, object] = {"volume": self._spec.volume, "path": path}
         if change.etag:
             data.update(etag=change.etag, size=change.size)

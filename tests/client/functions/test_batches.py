@@ -7,7 +7,7 @@ import pytest
 import holdfast
 from holdfast import Record
 from holdfast._functions.declaration import SPEC_ATTRIBUTE
-from holdfast.worker.worker import register
+from holdfast.worker.registration import register
 from tests.support.client.function_sources import HEADER, wait_done
 from tests.support.client.workers import function_state, until
 from tests.support.source_files import ROOT

@@ -10,7 +10,7 @@ from holdfast import Record
 from holdfast._functions.declaration import SPEC_ATTRIBUTE
 from holdfast._streams import appending
 from holdfast.worker.losses import LossCounter
-from holdfast.worker.worker import register
+from holdfast.worker.registration import register
 from holdfast_kvstore.functions import BASELINE_PROPERTY, FUNCTION_PROPERTY, SOURCE_PROPERTY
 from holdfast_metanode import usage_metrics
 from holdfast_metanode.services.tenants.streams import _list_offsets
@@ -135,7 +135,7 @@ def world(monkeypatch):
 
 @pytest.mark.parametrize("retention", [{"retention_ms": 1000}, {"retention_bytes": 0}])
 def test_retention_is_counted_once_and_the_gap_of_a_restore_is_not(world, retention):
-    topic = world.topic(**retention)
+    topic = world.topic(**retention, function_hold_ms=0)
     world.declare()
     produce(topic, 3)
     world.deliver(0)
@@ -172,3 +172,34 @@ def test_nothing_is_counted_without_a_baseline_or_a_topic(world, properties):
     topic.delete_records(0)
     world.declare(**properties)
     assert world.lag_and_lost() == (0, 0)
+
+
+@pytest.mark.parametrize("retention", [{"retention_ms": 1000}, {"retention_bytes": 0}])
+def test_a_function_holds_back_retention_up_to_a_bound(world, retention):
+    def start_and_held_s():
+        with world.rig.machine.view() as view:
+            values = usage_metrics.usage_values(view, [], now_ms=world.rig.now_ms)
+        return topic.describe().ranges[0].start_offset, values["function_held_seconds"]["t", "f"]
+
+    topic = world.topic(**retention, offsets_retention_ms=1000)
+    world.declare()
+    assert not world.streams.commit_offsets("fn.f", {("t", 0): 0})
+    produce(topic, 1), produce(topic, 1)
+    world.wait(86_400_000)
+    start, held_s = start_and_held_s()
+    assert start == 0 and 86_399 <= held_s <= 86_400 and world.lag_and_lost() == (2, 0)
+    world.deliver(0)
+    world.wait(61_000)
+    assert start_and_held_s()[0] == 1 and world.lag_and_lost() == (1, 0)
+    world.wait(6 * 86_400_000)
+    assert start_and_held_s() == (2, 0) and world.lag_and_lost() == (0, 1)
+
+
+def test_a_group_that_only_has_a_functions_name_holds_nothing_back(world):
+    topic = world.topic(retention_ms=1000)
+    world.declare(**{SOURCE_PROPERTY: "other"})
+    for group in ("fn.f", "fn.g", "fn.no topic"):
+        assert not world.streams.commit_offsets(group, {("t", 0): 0})
+    produce(topic, 1)
+    world.wait(5000)
+    assert topic.describe().ranges[0].start_offset == 1

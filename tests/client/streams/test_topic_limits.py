@@ -88,3 +88,27 @@ def test_a_foreign_dead_letter_does_not_burden_the_list_of_functions(client, kin
     (info,), peak = with_peak_bytes(client.functions.list)
     client.functions.delete(kind)
     assert info.failures >= 2 and "not valid" in info.last_error and peak < 20 << 20
+
+
+def test_a_reader_that_has_missed_records_raises_until_it_skips_them(world):
+    topic = world.topic(retention_ms=1000)
+    topic.produce(b"read")
+    consumer = topic.consumer(group="g")
+    assert values(consumer.poll(0)) == [b"read"]
+    consumer.commit()
+    topic.produce(b"missed")
+    world.wait(5000)
+    topic.produce(b"kept")
+    for each in (consumer, consumer, topic.consumer(group="g")):
+        with pytest.raises(holdfast.FailedPrecondition, match="skip_missed") as raised:
+            each.poll(0)
+        assert reasons([raised.value]) == ["offset_out_of_range"]
+    consumer.skip_missed()
+    assert values(consumer.poll(0)) == [b"kept"]
+
+    topic.produce_many([Record(bytes(400_000))] * 6)
+    records = topic.read(0)
+    next(records)
+    topic.delete_records(0)
+    with pytest.raises(holdfast.FailedPrecondition, match="out of range"):
+        list(records)

@@ -20,7 +20,7 @@ MIB = 1 << 20
 def test_the_life_of_a_topic(client, new_topic):
     topic = new_topic(partitions=2, properties={"a": "1", "b": "2"})
     assert topic.name in client.topics()
-    assert client.topic(topic.name, create=True, partitions=5).partitions == 2
+    assert client.topic(topic.name, create=True).partitions == 2
     with pytest.raises(holdfast.AlreadyExists):
         client.topic(topic.name, create=True, exist_ok=False)
     with pytest.raises(holdfast.InvalidArgument, match="partitions is 1"):
@@ -107,7 +107,10 @@ def test_groups_continue_where_they_committed_and_show_their_lag(client, new_top
     assert [(it.offset, it.lag) for it in streams.committed(group)] == [(4, 6), (0, 0)]
     assert values(topic.consumer(group=group).poll(max_records=2)) == [b"4", b"5"]
     assert topic.delete_records(0, 8) == 8 and streams.committed(group)[0].lag == 2
-    assert values(topic.consumer(group=group).poll()) == [b"8", b"9"]
+    with pytest.raises(holdfast.FailedPrecondition, match="deleted before they were read"):
+        (consumer := topic.consumer(group=group)).poll()
+    consumer.skip_missed()
+    assert values(consumer.poll()) == [b"8", b"9"]
     offsets = {(topic.name, 0): (9, "note"), (topic.name, 1): (1, "x" * 5000), (topic.name, 2): 1}
     failed = streams.commit_offsets(group, offsets)
     assert reasons(failed.values()) == ["metadata_too_large", "no_partition"]

@@ -124,6 +124,10 @@ def test_a_table_is_a_setting_that_is_listed_only_while_it_is_set(wire, library,
     info = library.topic(topic).describe()
     assert (info.table, info.table_interval_ms) == (table, 500)
     assert info.table_progress.access_key == key_id and described(wire, topic)[name] == table
+    resources[0]["configs"] = [{"name": "retention.ms", "value": "60000"}]
+    assert not ask(wire, "AlterConfigs", 2, resources=resources).responses[0].error_code
+    info = library.topic(topic).describe()
+    assert (info.retention_ms, info.table, info.table_interval_ms) == (60_000, table, 500)
     assert not alter(wire, topic, name, None, _DELETE)
     assert name not in described(wire, topic)
 

@@ -12,8 +12,9 @@ from pyiceberg.transforms import DayTransform
 
 import holdfast
 from holdfast import Record
+from holdfast._streams import inspecting
 from holdfast.errors import FailedPrecondition
-from holdfast_kvstore.streams.batches import seal
+from holdfast_kvstore.streams.batches import Contents, seal, summarize
 from holdfast_kvstore.streams.records import CODECS
 from tests.support.rounds import draw_seed
 
@@ -178,12 +179,18 @@ def test_a_table_that_could_not_keep_every_record_is_refused(pair, field, reason
         pair.write()
 
 
-def test_a_batch_that_cannot_be_decoded_is_kept_whole(pair, library):
-    """An append does not check a batch that expands this much."""
+def test_a_batch_that_cannot_be_decoded_is_kept_whole(pair, library, monkeypatch):
+    """Earlier releases did not check a batch that expands this much."""
+
+    def unchecked(partition, batch, limit):
+        return batch, summarize(partition, batch), Contents(0, lacks_key=False)
+
     huge = bytearray(holdfast.encode_batch([Record(bytes(20 << 20))], compression="zstd"))
     huge[26], huge[60] = 1, 2  # It claims to have two records.
     seal(huge)
-    (appended,) = library.streams.append([(pair.topic.name, 0, huge)])
+    with monkeypatch.context() as patch:
+        patch.setattr(inspecting, "inspect", unchecked)
+        (appended,) = library.streams.append([(pair.topic.name, 0, huge)])
     pair.produce({"n": 1})
     assert pair.write()["offsets"] == [3, 0, 0] and appended.offset == 0
     kept, after = pair.rows()

@@ -36,6 +36,9 @@ def run(
     kafka_ca_cert: Annotated[
         Path | None, typer.Option(help="The gateways' CA, if it is not that of --ca-cert.")
     ] = None,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Replace functions whose source or file has changed.")
+    ] = False,
 ) -> None:
     """Register the functions of a file, and call them for their events until stopped.
 
@@ -73,7 +76,7 @@ def run(
         say(f"ready: running {', '.join(names)}")
 
     configure_logging(is_final=False)
-    worker.run(on_ready)
+    worker.run(on_ready, replace)
 
 
 @app.command("list")

@@ -54,6 +54,7 @@ _SETTING_OF_OPTION = {
     "table_name": "table",
     "table_interval": "table_interval_ms",
     "table_hold": "table_hold_ms",
+    "function_hold": "function_hold_ms",
 } | {it: it for it in ("partitions", "audit", "cleanup_policy", "timestamp_type", "redundancy")}
 
 Name = Annotated[str, typer.Argument(help="The topic's name.")]
@@ -131,6 +132,9 @@ TableInterval = Annotated[
 TableHold = Annotated[
     int | None, _time_option("How much longer records stay that the table lacks; at first 7d.")
 ]
+FunctionHold = Annotated[
+    int | None, _time_option("How much longer records stay that a function lacks; at first 7d.")
+]
 
 
 def _settings(context: typer.Context) -> dict[str, Any]:
@@ -159,6 +163,7 @@ def create(
     table_name: Table = None,
     table_interval: TableInterval = None,
     table_hold: TableHold = None,
+    function_hold: FunctionHold = None,
 ) -> None:
     """Create a topic.
 
@@ -191,6 +196,7 @@ def update(
     table_name: Table = None,
     table_interval: TableInterval = None,
     table_hold: TableHold = None,
+    function_hold: FunctionHold = None,
 ) -> None:
     """Change the settings of a topic. Partitions can only be added.
 
@@ -317,6 +323,9 @@ def consume(
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for new records.")] = False,
     count: Annotated[int | None, typer.Option(help="Stop after this many.", min=1)] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print an object a line.")] = False,
+    skip_missed: Annotated[
+        bool, typer.Option("--skip-missed", help="Go on behind records that the group has missed.")
+    ] = False,
 ) -> None:
     """Print the value of each record on a line.
 
@@ -327,6 +336,10 @@ def consume(
         topic = cluster.topic(name)
         start = "latest" if latest else "earliest"
         consumer = topic.consumer(group=group, start=start, partitions=partition or None)
+        if skip_missed:
+            consumer.skip_missed()
+            if group is not None:
+                consumer.commit()
         ends = {it.partition: it.end_offset for it in topic.describe().ranges}
         while left and (follow or any(at < ends.get(p, 0) for p, at in consumer.positions.items())):
             records = consumer.poll(max_records=left)

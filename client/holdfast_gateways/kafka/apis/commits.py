@@ -7,7 +7,7 @@ from time import monotonic
 from typing import Any
 
 from holdfast import Cluster
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound
+from holdfast.errors import HoldfastError, InvalidArgument, NotFound, QuotaExceeded
 from holdfast_gateways.kafka import membership
 from holdfast_gateways.kafka.apis.groups import group_of, open_groups
 from holdfast_gateways.kafka.apis.records import by_topic
@@ -35,6 +35,10 @@ async def commit(call: Call, request: Request) -> Response:
     try:
         await _check_member(call, request)
         errors = await call.run(lambda cluster: _store(cluster, name, offsets))
+        if request.member_id and any(isinstance(it, QuotaExceeded) for it in errors.values()):
+            # The limit was reached after the members joined. They learn of it when they join again.
+            with suppress(KafkaError):
+                group_of(call, await open_groups(call, name), request).close(monotonic())
         results = [call.failed(errors[key]) if key in errors else {} for key in offsets]
     except FAILURES as error:
         results = [call.failed(error)] * len(offsets)

@@ -103,7 +103,10 @@ async def describe(call: Call, request: Request) -> Response:
 
 
 async def alter(call: Call, request: Request, *, resets: bool = False) -> Response:
-    """Changes the settings that are named. With `resets`, the others get their defaults."""
+    """Changes the settings that are named. With `resets`, the others get their defaults.
+
+    The settings of the topic's table are not reset, because Kafka's tools do not know them.
+    """
     counts = Counter((it.resource_type, it.resource_name) for it in request.resources)
 
     def alter_one(cluster: Cluster, resource: Request) -> None:
@@ -115,7 +118,8 @@ async def alter(call: Call, request: Request, *, resets: bool = False) -> Respon
         topic = cluster.streams.describe(resource.resource_name)
         present = settings.values_of(topic)
         changes: dict[str, str | None] = {}
-        changes |= dict.fromkeys(present) if resets else settings.pending_of(topic)
+        others = present.keys() - settings.OF_TABLES.keys()
+        changes |= dict.fromkeys(others) if resets else settings.pending_of(topic)
         changes |= {it.name: _altered(it, DEFAULTS | present) for it in resource.configs}
         arguments = settings.arguments_of(changes, topic)
         if resets and arguments.get("table") == topic.table:

@@ -19,7 +19,7 @@ from holdfast_gateways.kafka.peers import node_of
 from holdfast_gateways.kafka.session import Call
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_kvstore.objects.access import split_token
-from holdfast_kvstore.streams.subscriptions import CONSUMER
+from holdfast_kvstore.streams.subscriptions import CONSUMER, subscribed
 
 SESSION_MS = range(1000, 1_800_001)
 _NAME_MAX = 255
@@ -92,6 +92,9 @@ async def _join(call: Call, request: Request) -> Response:
     is_valid = request.protocol_type and len(request.protocols) <= _PROTOCOLS_MAX
     if not is_valid or max(map(len, names)) > _NAME_MAX:
         raise KafkaError(ErrorCode.inconsistent_group_protocol)
+    # A client that commits automatically ignores a refused commit, but it reports a refused join.
+    topics = subscribed(request.protocol_type, (it.metadata for it in request.protocols))
+    await call.run(lambda cluster: cluster.streams.check_can_commit(request.group_id, topics))
     size = 1 + size_of({it.name: it.metadata for it in request.protocols})
     coordinator, session = call.broker.coordinator, call.session
     new_id = f"{call.client_id[:64]}-{uuid.uuid4()}"

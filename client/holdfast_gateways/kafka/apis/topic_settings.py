@@ -41,7 +41,7 @@ _ARGUMENTS = {
 effect, and are only stored as the topic's properties."""
 _OFFSETS_RETENTION = "offsets.retention.minutes"
 """Kafka has this setting on brokers, but here it applies to a topic. It is listed only if set."""
-_OF_TABLES = {
+OF_TABLES = {
     "iceberg.table": "table",
     "iceberg.commit.interval.ms": "table_interval_ms",
     "iceberg.retention.hold.ms": "table_hold_ms",
@@ -59,9 +59,7 @@ DEFINITIONS = {
         if it.kafka_name
     },
     _OFFSETS_RETENTION: Definition(INT, None, 1),
-    **{
-        name: Definition(STRING if it == "table" else LONG, None) for name, it in _OF_TABLES.items()
-    },
+    **{name: Definition(STRING if it == "table" else LONG, None) for name, it in OF_TABLES.items()},
     "cleanup.policy": Definition(LIST, "delete"),
     "retention.ms": Definition(LONG, limits.RETENTION_MS_DEFAULT, -1),
     "retention.bytes": Definition(LONG, -1, -_LONG_MAX - 1),
@@ -110,7 +108,7 @@ def values_of(topic: TopicInfo) -> dict[str, str]:
     }
     if topic.offsets_retention_ms != UNLIMITED_MS:
         stored[_OFFSETS_RETENTION] = str(-(-topic.offsets_retention_ms // _MINUTE_MS))
-    for name, argument in _OF_TABLES.items():
+    for name, argument in OF_TABLES.items():
         if (value := getattr(topic, argument)) != SETTINGS[argument].default:
             stored[name] = str(value)
     return stored | {name: value for name, value in values.items() if value != DEFAULTS[name]}
@@ -144,7 +142,7 @@ def arguments_of(
         elif name == _OFFSETS_RETENTION:
             time_ms = UNLIMITED_MS if text is None else int(parse(name, text)) * _MINUTE_MS
             arguments["offsets_retention_ms"] = time_ms
-        elif argument := _OF_TABLES.get(name):
+        elif argument := OF_TABLES.get(name):
             arguments[argument] = SETTINGS[argument].default if text is None else parse(name, text)
         elif text is not None:
             arguments["properties"][name] = str(parse(name, text))

@@ -31,9 +31,8 @@ from holdfast_proto import streams_pb2 as pb
 def _level(command: records.TopicCommand) -> int:
     request = command.request
     chosen = settings.without_defaults(settings.given(request.settings))
-    if not settings.LEVEL_10_SETTINGS.isdisjoint(chosen):
-        return levels.DISK_FAULTS
-    return levels.RECOVERY if chosen or request.HasField("audit") else levels.VOLUMES
+    least = levels.RECOVERY if request.HasField("audit") else levels.VOLUMES
+    return max([least, *(settings.SETTINGS[name].level for name in chosen)])
 
 
 @declare("create_topic", level=_level)

@@ -30,6 +30,7 @@ from holdfast_metanode.services.tenants.new_space import (
 )
 from holdfast_metanode.services.tenants.table_keys import new_table_key
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.audit.files import fetch_records
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.streams import memberships, offsets, topics
@@ -140,7 +141,22 @@ class StreamsService(StreamsServicer):
 
     @not_audited
     async def ListOffsets(self, request: pb.TopicQuery, context: Any) -> pb.TopicPage:
-        return await read(self._member, partial(_list_offsets, request))
+        answer = self._check_joining if request.is_joining else _list_offsets
+        return await read(self._member, partial(answer, request))
+
+    def _check_joining(self, query: pb.TopicQuery, view: StateView, caller: Caller) -> pb.TopicPage:
+        """Raises QuotaExceeded if a group's first commit in one of its topics would be refused.
+
+        An empty topic needs no commit, so it does not stop a group that works in other topics.
+        """
+        caller.require_group(query.group)
+        tenant = view.tenant_of_number(caller.tenant_number)
+        if (allowance := Allowance.of(view, tenant, self._member.share_bytes())).is_full():
+            found = list(_covered(view.reader, caller, query, Action.READ))
+            new = [it for it in found if not offsets.has_group(view.reader, it, query.group)]
+            if len(new) == len(found) > 0 or any(it.used_bytes for it in new):
+                raise allowance.refusal()
+        return pb.TopicPage()
 
     @not_audited
     async def ReadMembership(self, request: pb.TopicQuery, context: Any) -> pb.StoredMembership:

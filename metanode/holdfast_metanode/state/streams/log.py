@@ -13,14 +13,17 @@ from holdfast_kvstore.streams.settings import (
     LOG_APPEND_TIME,
     UNLIMITED_MS,
     is_compacted,
+    is_excess,
+    kept_ms,
     retention_of,
+    settings_of,
     table_hold_ms,
 )
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import Slices
-from holdfast_metanode.state.streams import table_progress, topics
+from holdfast_metanode.state.streams import functions, table_progress, topics
 from holdfast_metanode.state.streams.merge_plan import SEGMENTS_PER_PLAN, is_small, rewrite_delay_ms
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import streams_pb2 as pb
@@ -29,6 +32,8 @@ _MERGE_AT_SEGMENTS = 512
 """A partition with this many new small segments is merged without the delay."""
 _TRIM_DELAY_MS = 1000
 """The delay before a trim, which lets one step drop several segments of a busy partition."""
+_HELD_CHECK_MS = 60_000
+"""The longest pause between two checks of records that are kept for a function."""
 _INLINE_BYTES_MAX = 256 << 20
 """The most inline bytes of one topic, so that it cannot fill the store while merging is stuck."""
 
@@ -155,27 +160,43 @@ class TopicLog:
         )
 
     def trim(self, number: int, budget: int) -> int:
-        """Drops up to `budget` segments of a dequeued partition, and returns how many."""
-        partition, topic, now_ms = self.partition(number), self.topic, self._change.now_ms
+        """Drops up to `budget` segments of a dequeued partition, and returns the work done."""
+        partition, topic = self.partition(number), self.topic
         partition.trim_due_ms = 0
-        retention_ms, retention_bytes = retention_of(topic)
+        unread: list[int] = []
+        work = 0
+        if self._change.hot.level >= levels.FUNCTIONS:
+            unread, work = functions.positions(self._writer, topic, number)
         for done in range(budget):
             first = next(topics.segments(self._writer, topic.id, number, 0), None)
-            if first is None:
-                return done
-            is_excess = 0 <= retention_bytes <= partition.bytes - first.bytes
-            hold_ms = table_hold_ms(topic, partition, first)
-            if first.end_offset > partition.start_offset and (hold_ms or not is_excess):
-                if retention_ms < 0 and not is_excess:
-                    return done
-                kept_ms = min(hold_ms + (0 if is_excess else retention_ms), UNLIMITED_MS)
-                if (expires_at_ms := first.appended_at_ms + kept_ms) > now_ms:
-                    self.trim_by(number, expires_at_ms + _TRIM_DELAY_MS)
-                    return done
+            if first is None or self._keeps(number, first, min(unread, default=first.end_offset)):
+                return work + done
             self._remove(number, first)
             self._start_at(partition, first.end_offset)
-        self.trim_by(number, now_ms)
+        self.trim_by(number, self._change.now_ms)
         return budget
+
+    def _keeps(self, number: int, first: pb.Segment, unread_offset: int) -> bool:
+        """Returns whether a partition's first segment stays, and schedules its next check.
+
+        `unread_offset` is the first offset that a function has yet to handle.
+        """
+        partition, topic, now_ms = self.partition(number), self.topic, self._change.now_ms
+        if first.end_offset <= partition.start_offset:
+            return False
+        if (time_ms := kept_ms(topic, partition, first)) < 0:
+            return True
+        hold_ms = table_hold_ms(topic, partition, first)
+        expires_at_ms = first.appended_at_ms + min(time_ms + hold_ms, UNLIMITED_MS)
+        if expires_at_ms > now_ms and (hold_ms or not is_excess(topic, partition, first)):
+            self.trim_by(number, expires_at_ms + _TRIM_DELAY_MS)
+            return True
+        waited_ms = max(0, now_ms - first.appended_at_ms - time_ms)
+        if unread_offset < first.end_offset and waited_ms < settings_of(topic).function_hold_ms:
+            # Commits schedule no trim, so look again, and less often as the wait grows.
+            self.trim_by(number, now_ms + min(waited_ms + _TRIM_DELAY_MS, _HELD_CHECK_MS))
+            return True
+        return False
 
     # ------------------------------------------------------------------------ merges
 

@@ -45,7 +45,7 @@ def commit(
         )
     key, value = tables.u32_key(prefix, partition), offset.SerializeToString()
     growth = _row_bytes(key, value) - _row_bytes(key, writer.get(key))
-    is_new_group = growth > 0 and next(writer.scan(prefix), None) is None
+    is_new_group = growth > 0 and not has_group(writer, topic, group)
     if change.hot.level < levels.DISK_FAULTS:
         _check_former_limits(topic, offset, growth, is_new_group)
     elif growth > 0:
@@ -56,6 +56,20 @@ def commit(
         schedule_expiry(writer, topic, change.now_ms)
         topics.put_topic(writer, topic)
     writer.put(key, value)
+
+
+def has_group(reader: Reader, topic: pb.TopicRecord, group: str) -> bool:
+    """Returns whether a group has an offset in a topic."""
+    return next(reader.scan(group_key(topic, group)), None) is not None
+
+
+def position(
+    reader: Reader, topic: pb.TopicRecord, group: str, partition: int
+) -> pb.CommittedOffset:
+    """Returns a group's offset in a partition, which is 0 if it is absent or negative."""
+    row = reader.get(tables.u32_key(group_key(topic, group), partition))
+    offset = pb.CommittedOffset.FromString(row or b"")
+    return offset if offset.offset < OFFSET_END else pb.CommittedOffset()
 
 
 def _check_former_limits(
