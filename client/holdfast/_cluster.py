@@ -148,9 +148,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             storage_class=storage_class or "",
             write_quorum=write_quorum or 0,
         )
-        binding = (session := self._live()).open_space(request)
-        binding.check_matches(ttl, priority)
-        return Space(session, binding)
+        session = self._live()
+        return Space(session, session.open_space(request).matching(ttl, priority))
 
     def spaces(self) -> list[str]:
         """Returns the sorted names of the tenant's spaces. Raises the errors of `space`."""

@@ -88,11 +88,13 @@ class SpaceBinding:
         """The number of nodes that hold a replica or shard of each block."""
         return self.redundancy.owners
 
-    def check_matches(self, ttl: int | None, priority: int | None) -> None:
-        """Raises SpaceMismatch. The metadata cluster cannot tell these settings from unset ones."""
+    def matching(self, ttl: int | None, priority: int | None) -> SpaceBinding:
+        """Returns this binding, or raises SpaceMismatch. The metadata cluster does not compare
+        these two settings, because a request cannot tell 0 from unset."""
         stored = {"ttl": self.info.ttl_s, "priority": self.info.priority}
         refusal = partial(SpaceMismatch, f"{self.info.tenant}/{self.name}")
         check_same(stored, {"ttl": ttl, "priority": priority}, refusal)
+        return self
 
     def check_usable(self) -> None:
         """Raises NotFound once the space was deleted."""

@@ -25,10 +25,6 @@ _CODECS = {b"bzip2": "bz2", b"zstandard": "zstd"}
 _DAMAGE = (EOFError, ValueError, LookupError, TypeError, RecursionError, OSError, zlib.error)
 
 
-class UnreadableError(FailedPrecondition):
-    """Raised when manifests exceed a limit of `LocationReader`."""
-
-
 class CheckedDecoder(BinaryDecoder):
     """Replaces pyiceberg's compiled decoder, which reads past the end of its buffer."""
 
@@ -77,7 +73,7 @@ class LocationReader:
         self._seen: set[str] = set()
 
     def locations(self, content: bytes) -> set[str]:
-        """Returns a file's locations, up to any damage. Raises UnreadableError at a limit."""
+        """Returns a file's locations, up to any damage. Raises FailedPrecondition at a limit."""
         self._named, self._found = {}, set()
         self._check_time()
         with suppress(*_DAMAGE):
@@ -91,7 +87,7 @@ class LocationReader:
         self._seen.add(location)
         self._bytes_left -= len(location) + _LOCATION_OVERHEAD_BYTES
         if self._bytes_left < 0:
-            raise UnreadableError("its manifests name too many files")
+            raise FailedPrecondition("its manifests name too many files")
 
     def _read_file(self, content: bytes) -> None:
         decoder, header = CheckedDecoder(content), {b"avro.schema": b"", b"avro.codec": b"null"}
@@ -153,7 +149,7 @@ class LocationReader:
 
     def _check_time(self) -> None:
         if time.monotonic() > self._due_s:
-            raise UnreadableError(f"reading its manifests takes longer than {_TIME_S_MAX:g} s")
+            raise FailedPrecondition(f"reading its manifests takes longer than {_TIME_S_MAX:g} s")
 
 
 def _decompressed(codec: bytes, block: bytes) -> bytes:
@@ -163,11 +159,11 @@ def _decompressed(codec: bytes, block: bytes) -> bytes:
         with pa.CompressedInputStream(pa.BufferReader(block), _CODECS[codec]) as stream:
             block = stream.read(FILE_BYTES_MAX + 1)
     elif codec != b"null":
-        raise UnreadableError(f"a manifest has the unsupported codec {codec[:20]!r}")
+        raise FailedPrecondition(f"a manifest has the unsupported codec {codec[:20]!r}")
     return _limited(block)
 
 
 def _limited(content: bytes) -> bytes:
     if len(content) > FILE_BYTES_MAX:
-        raise UnreadableError(f"a manifest is larger than {FILE_BYTES_MAX >> 20} MiB")
+        raise FailedPrecondition(f"a manifest is larger than {FILE_BYTES_MAX >> 20} MiB")
     return content

@@ -24,7 +24,7 @@ from holdfast.errors import (
     Unsupported,
 )
 from holdfast_gateways.tables import properties
-from holdfast_gateways.tables.avro import FILE_BYTES_MAX, LocationReader, UnreadableError
+from holdfast_gateways.tables.avro import FILE_BYTES_MAX, LocationReader
 from holdfast_gateways.tables.entries import Pointer, pointer_of
 from holdfast_gateways.tables.table_state import TableState
 
@@ -148,7 +148,7 @@ def _files_of(state: TableState) -> Iterator[str]:
     try:
         manifests = named_in(state, reader, lists)
         locations |= lists | manifests | named_in(state, reader, manifests)
-    except UnreadableError as cause:
+    except FailedPrecondition as cause:
         raise FailedPrecondition(
             f"the table cannot be purged, because {cause}: drop it, and delete its files yourself"
         ) from None
