@@ -69,7 +69,8 @@ def test_snapshots_clones_and_copies_do_not_escape_the_level(tenant):
 
 def test_lowering_the_level_needs_the_tenants_key_and_is_recorded(tenant, connect):
     volume = tenant.cluster.volume("v", create=True, audit="writes")
-    tenant.cluster.volume("v", create=True, audit="off")  # It exists, and keeps its settings.
+    with pytest.raises(holdfast.FailedPrecondition, match="audit"):
+        tenant.cluster.volume("v", create=True, audit="off")
     key = tenant.cluster.keys.create(actions=["manage"])
     managed = connect(key=key.token).volume("v")
     managed.update(audit="all")
