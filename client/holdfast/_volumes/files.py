@@ -128,7 +128,8 @@ class Files:
 
         A new file appears atomically when it is closed, and not at all if its `with` block raises.
         If `close()` is called while handling an exception that was raised after `open`, it does not
-        replace an existing file. Both cases log a warning.
+        replace an existing file: it keeps the data under another name, and raises. A file that
+        nobody closes replaces nothing either.
 
         Args:
             path: The file.
@@ -155,6 +156,8 @@ class Files:
         **attributes: Unpack[Attributes],
     ) -> Entry:
         """Creates or replaces a file atomically. Its directories need not exist.
+
+        A replaced file keeps its mode, owner and extended attributes, unless they are given.
 
             volume.put("a/b.bin", b"bytes", metadata={"source": "crawl"})
 

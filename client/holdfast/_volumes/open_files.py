@@ -6,6 +6,7 @@ import contextlib
 import io
 import operator
 import os
+import secrets
 from typing import IO, Any, cast
 
 from holdfast._volumes.data.compaction import compact_if_due
@@ -15,7 +16,7 @@ from holdfast._volumes.data.reading import Layout, Range, Reader
 from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Writer
 from holdfast._volumes.operations import checked_offset, clamped_range, write_operation
 from holdfast._volumes.values import Entry, entry_of
-from holdfast.errors import AlreadyExists, InvalidArgument
+from holdfast.errors import AlreadyExists, HoldfastError, InvalidArgument
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_file_path
 from holdfast_kvstore.runtime.saves import Save, SaveState, TextSave
@@ -106,6 +107,7 @@ class WritableFile(Save, io.BufferedIOBase):
         self._buffer = bytearray()
         """Unflushed data of an in-place write. It ends at `_position`."""
         self._position = 0
+        self._has_left_order = False
         self.name, self.mode = put.path, f"{access[0]}b{access[1:]}"
         self.entry: Entry | None = None
         """The file's attributes after the last change that was stored."""
@@ -150,6 +152,7 @@ class WritableFile(Save, io.BufferedIOBase):
         except BaseException as error:
             # Discard the file, so that a later `close` does not store it without this data.
             self._abandon(f"a write raised {type(error).__name__}")
+            self.save_state.write_error = error
             raise
         self._position += nbytes
         if len(self._buffer) >= STREAM_BUFFER_BYTES:
@@ -227,26 +230,33 @@ class WritableFile(Save, io.BufferedIOBase):
         """Stores everything durably and closes the file. Raises if the data was not stored."""
         self.save_state.end()
         try:
-            if self._draft is not None and self.save_state.exception_name:
+            if self._draft is not None and self.save_state.doubt:
                 self._store_without_replacing(self._draft)
             else:
                 self._store()
         finally:
             self.discard()
+        self.save_state.raise_write_error()
 
     def _store_without_replacing(self, draft: Draft) -> None:
-        cause = f"{self.save_state.exception_name} was in flight"
-        try:
-            self._check_conditions(if_absent=True)
+        """Stores a file that may be incomplete: at its path if that is free, or else beside it."""
+        state, (directory, slash, name) = self.save_state, self.name.rpartition("/")
+        aside = f"{directory}{slash}.{name[:50]}.unsaved-{secrets.token_hex(4)}"
+        if self._is_path_free():
             draft.forbid_replacing()
             self._store()
-        except AlreadyExists:
-            self.save_state.warn_of_discard(
-                f"{cause}. The old file stays: to replace it, close the new one after the "
-                "`except` clause, or by a `with` block of its own"
-            )
-        else:
-            self.save_state.warn(f"was stored while {cause}, and may be incomplete")
+            state.warn(f"was stored, and may be incomplete: {state.doubt}")
+            return
+        draft.forbid_replacing(aside)
+        try:
+            self._store()
+            fate = f"The new data is in {aside!r}"
+        except HoldfastError as error:
+            fate = f"The new data could not be kept ({error})"
+        state.refuse(
+            f"was not replaced, because {state.doubt}. {fate}. To replace a file, close it by a "
+            "`with` block of its own"
+        )
 
     def _check_conditions(self, if_absent: bool, if_match: str = "") -> None:
         """Sends an empty allocation, to check the permission and conditions before any data."""
@@ -256,10 +266,21 @@ class WritableFile(Save, io.BufferedIOBase):
 
     def _leave_order(self) -> None:
         """Prepares for an out-of-order write. Reordering a draft means reading it back. If the
-        access key may not read, the draft is stored now, and the file is then changed in place."""
-        permitted = self._writer.volume.permitted
-        is_blind = any("read" in each.actions and not each.prefixes for each in permitted)
-        self._store() if is_blind else self.flush()
+        access key may not read, a draft that replaces no file is stored now, and the file is then
+        changed in place."""
+        if self._draft is not None and not (self._draft.may_read or self._has_left_order):
+            self._has_left_order = True
+            if self._is_path_free():
+                self._draft.forbid_replacing()
+                self._store()
+        self.flush()
+
+    def _is_path_free(self) -> bool:
+        try:
+            self._check_conditions(if_absent=True)
+        except AlreadyExists:
+            return False
+        return True
 
     def _store(self) -> None:
         if (draft := self._draft) is not None:

@@ -84,6 +84,7 @@ class HoldfastFile(Save, AbstractBufferedFile):
         if self._is_discarded or self._process != os.getpid():
             return  # After a fork, the file belongs to the parent process.
         if self._file.closed:
+            self.save_state.write_error = None
             raise OSError(errno.EIO, "the file was not stored, because a write failed", self.path)
         self.save_state.end(has_succeeded=True)  # This has no effect if `close` was called first.
         with os_errors(self.path):
@@ -100,6 +101,8 @@ class HoldfastFile(Save, AbstractBufferedFile):
     def close(self) -> None:
         """Closes the file. Outside a transaction, a written file is then durable."""
         self.save_state.end()
+        if not self.autocommit and self.save_state.has_failed:
+            self.discard()
         super().close()
         if self.mode == "rb" and self.closed:
             self._file.close()

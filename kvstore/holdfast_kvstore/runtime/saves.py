@@ -1,10 +1,9 @@
 """File objects that are stored when they are closed, but do not overwrite a file after a failure.
 
-Wrappers such as `fsspec.open` and pandas' writers call `close` even if the writing has failed, and
-do not pass on the exception. So `close` never replaces an existing file while an exception that was
-raised after the open is being handled. That includes a deliberate `close` in an `except` clause,
-which looks the same. A `with` block on the file itself knows whether it failed, and stores all or
-nothing.
+A `with` block on the file itself knows whether it failed, and stores all or nothing. A `close` is
+in doubt if the garbage collector calls it, or if an exception that was raised after the open is
+being handled: wrappers such as `fsspec.open` and pandas' writers close a file even if the writing
+has failed. A `close` in doubt replaces no file. It keeps the data under another name, and raises.
 """
 
 from __future__ import annotations
@@ -15,7 +14,12 @@ import os
 import sys
 import weakref
 from abc import abstractmethod
+from asyncio import CancelledError
+from collections.abc import Iterator
+from types import FrameType
 from typing import Any
+
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, from_wire, to_wire
 
 _LOG = logging.getLogger("holdfast")
 _LEFT_OPEN = "the program ended without closing it"
@@ -31,16 +35,49 @@ class SaveState:
     def __init__(self, name: str) -> None:
         self._name = name
         self._earlier = sys.exception()
-        self._has_ended = self._has_warned = False
-        self.exception_name = ""
-        """The type of the exception that was being handled when `end` was called, or empty."""
+        self._is_of_finalizer = "__del__" in _callers()
+        self._has_ended = self._has_warned = self._is_left_open = False
+        self.has_failed = False
+        """Whether the file was closed by an interrupt, or by a wrapper's failed `with` block."""
+        self.doubt = ""
+        """Why the data may be incomplete, or empty. `end` sets it."""
+        self.write_error: BaseException | None = None
+        """The error for which the data was discarded, until a `close` has raised it."""
 
-    def end(self, *, has_succeeded: bool = False) -> None:
+    def end(self, *, has_succeeded: bool = False, is_left_open: bool = False) -> None:
         """Records the end of writing. Only the first call, from the outermost wrapper, counts."""
-        error = None if has_succeeded else sys.exception()
-        if not self._has_ended and error is not None and error is not self._earlier:
-            self.exception_name = type(error).__name__
-        self._has_ended, self._earlier = True, None
+        error, earlier, self._earlier = sys.exception(), self._earlier, None
+        had_ended, self._has_ended = self._has_ended, True
+        if had_ended or has_succeeded:
+            return
+        if is_left_open or (not self._is_of_finalizer and "__del__" in _callers()):
+            self.doubt, self._is_left_open = "it was left to the garbage collector", True
+        elif error is not None and error is not earlier:
+            self.doubt = f"it was closed while {type(error).__name__} was being handled"
+            handler = error.__traceback__ and error.__traceback__.tb_frame
+            is_interrupt = isinstance(error, KeyboardInterrupt | CancelledError)
+            self.has_failed = is_interrupt or "__exit__" in _callers(handler)
+
+    def refuse(self, outcome: str) -> None:
+        """Reports that the file was not stored, by raising unless nobody could catch that.
+
+        After `has_failed`, it raises the program's own exception again, with a note. Another one
+        would bypass the program's handlers.
+        """
+        self.warn(outcome)
+        if self.has_failed and (error := sys.exception()) is not None:
+            error.add_note(f"{self._name} {outcome}")
+            raise error
+        if not self._is_left_open:
+            raise FailedPrecondition(f"{self._name} {outcome}")
+
+    def raise_write_error(self) -> None:
+        """Raises, once, if the data was discarded because a write failed."""
+        error, self.write_error = self.write_error, None
+        if isinstance(error, HoldfastError) and not self._is_left_open:
+            raise from_wire(*to_wire(error))
+        if error is not None:
+            self.refuse(f"was not stored, because a write raised {type(error).__name__}")
 
     def silence(self) -> None:
         """Turns the warning off, for a caller that tells its user of a failed save itself."""
@@ -90,18 +127,32 @@ class Save:
             self.save_state.end(has_succeeded=True)
         else:
             self._abandon(f"its `with` block raised {kind.__name__}")
+            self.save_state.write_error = None
         self.close()
 
+    def _dealloc_warn(self, _: object) -> None:
+        """Is called by the wrappers of `io` before they close a file for the garbage collector."""
+        self.save_state.end(is_left_open=True)
+
     def __del__(self: Any) -> None:
-        """Stores an unclosed file, as after `open(...).write(data)`, unless it is still blank."""
+        """Closes a file that was left open, as by `open(...).write(data)`, unless it is blank."""
         if self.closed:
             return
+        self.save_state.end(is_left_open=True)
         if sys.is_finalizing():  # The threads that would store it have stopped.
             self._abandon(_LEFT_OPEN)
         elif self._is_blank():
             self._abandon("it was left open and nothing was written")
         else:
             self.close()
+
+
+def _callers(until: FrameType | None = None) -> Iterator[str]:
+    """Yields the names of the running functions, the innermost first, up to the frame `until`."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame is not until:
+        yield frame.f_code.co_name
+        frame = frame.f_back
 
 
 def _warn_at_exit(reference: weakref.ref[Save], process: int) -> None:
@@ -121,6 +172,11 @@ class TextSave(Save, io.TextIOWrapper):
 
     def discard(self) -> None:
         self.buffer.discard()
+
+    def close(self) -> None:
+        self.save_state.end()
+        super().close()
+        self.save_state.raise_write_error()
 
     def _has_pending_change(self) -> bool:
         return not self.closed  # This layer may hold text that the one below has not seen.

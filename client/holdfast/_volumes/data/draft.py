@@ -7,6 +7,7 @@ from typing import Any
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Range, Reader
 from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
+from holdfast.errors import PermissionDenied
 from holdfast_kvstore.namespace.rules import check_file_size
 from holdfast_kvstore.objects.extents import FileExtent, clip, splice
 from holdfast_proto import namespace_pb2 as ns
@@ -28,6 +29,9 @@ class Draft:
         self._run_start = self._run_end = 0
         """The range of the latest consecutive writes, which has no extent yet."""
         self.size = 0
+        permitted = writer.volume.permitted
+        self.may_read = not any("read" in it.actions and not it.prefixes for it in permitted)
+        """Whether the access key can read back the data that was sent."""
 
     def write(self, offset: int, data: Any) -> int:
         if offset != self._run_end:
@@ -55,15 +59,23 @@ class Draft:
                 ranges.append(Range(sent, first, cut, first + shift))
             if cut < last:
                 data[cut + shift : last + shift] = unsent[cut - sent.size : last - sent.size]
+        if ranges and not self.may_read:
+            raise PermissionDenied(
+                f"replacing {self._put.path!r} with a large file that is written out of order "
+                "needs an access key that may read"
+            )
         if ranges:
             with Memory(data) as memory:
                 self._reader.read(ranges, memory)
         return data
 
-    def forbid_replacing(self) -> None:
-        """Makes `commit` raise AlreadyExists if the path has a file by then."""
-        self._put.if_absent = True
-        self._stream.forbid_replacing()
+    def forbid_replacing(self, aside: str = "") -> None:
+        """Makes `commit` raise AlreadyExists if the path has a file by then. With `aside`, the file
+        gets that path instead, and a mode that lets only its owner read it."""
+        for put in (self._put, self._stream.operation):
+            put.if_absent = True
+            if aside:
+                put.path, put.if_match, put.attributes.mode = aside, "", 0o600
 
     def commit(self) -> ns.OperationResult:
         self._end_run()

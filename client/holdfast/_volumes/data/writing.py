@@ -244,9 +244,10 @@ class Stream(Closing):
         entry = ns.NamedInode(path=self._operation.path, inode=ns.Inode(size=self._sent_bytes))
         return Layout(entry, extents, self._lease), self._buffer
 
-    def forbid_replacing(self) -> None:
-        """Makes `commit` raise AlreadyExists if the path has a file by then."""
-        self._operation.if_absent = True
+    @property
+    def operation(self) -> ns.WriteOperation:
+        """The operation that `commit` will send."""
+        return self._operation
 
     def commit(self) -> ns.OperationResult:
         if not self._sent_bytes:
