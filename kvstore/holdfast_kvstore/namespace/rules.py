@@ -63,21 +63,21 @@ def find_replaced(editor: Editor, target: Target) -> tuple[bytes, Node | None]:
     path = new_path(target)
     replaced = objects.find_object(editor.tree, path)
     if replaced is None and target.as_object and editor.confines_links:
-        _check_not_below_link(editor, path)
+        check_not_below_link(editor, path)
     if replaced is not None or target.if_match:
         check_conditions(target, replaced)
     return path, replaced
 
 
-def _check_not_below_link(editor: Editor, key: bytes) -> None:
-    """Refuses a key below a symbolic link. It would create a directory with the link's name, which
-    would hide the link's target."""
+def check_not_below_link(editor: Editor, key: bytes) -> None:
+    """Refuses a key below a symbolic link. A put would create a directory with the link's name,
+    which would hide the link's target, and a delete would leave the object readable."""
     found, _ = editor.tree.deepest_directory(key[: key.rfind(b"/") + 1])
     name, slash, _ = key[len(found) :].partition(b"/")
     link = editor.tree.exact(found + name) if name and slash else None
     if link is not None and link.inode.kind == SYMLINK:
         raise FailedPrecondition(
-            f"{link.quoted} is a symbolic link: write to where it leads, or delete it first"
+            f"{link.quoted} is a symbolic link: use the key that it leads to, or delete the link"
         )
 
 

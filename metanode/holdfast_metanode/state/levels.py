@@ -44,6 +44,9 @@ RESTORED_KEYS = PROMPTS
 """Adds the operator's choice on the keys of a restored state, and the place of each backup."""
 FUNCTIONS = PROMPTS
 """Functions hold back their topics' retention, and their triggers order the events of trees."""
+KEPT_MODES = PROMPTS
+"""A file that replaces another keeps its mode and owner. Changes of objects that a symbolic link
+would leave without effect are refused."""
 
 LEVEL_MAX = PROMPTS
 """The highest level that this build supports. Each command carries the level that it needs."""

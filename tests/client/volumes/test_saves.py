@@ -28,6 +28,7 @@ OPENERS = {
     "fs+": lambda volume, fs, path, mode: fs.open(path, mode.replace("w", "w+")),
     "OpenFile": lambda volume, fs, path, mode: fsspec.core.OpenFile(fs, path, mode),
 }
+WRAPPED = ("closing", "OpenFile")
 
 
 @pytest.fixture
@@ -60,6 +61,11 @@ def warned(volume, caplog):
     return take
 
 
+def unsaved(volume):
+    """Returns the data that was kept beside the file "f"."""
+    return [volume.get(it.path) for it in volume.list(".f.unsaved-")]
+
+
 def fail_to_save(context, data):
     with contextlib.suppress(KeyboardInterrupt), context as file:
         file.write(data)
@@ -73,7 +79,9 @@ def test_only_a_block_that_ends_well_replaces_the_file(volume, fs, path, warned,
     data = b"new" if "b" in mode else "new"
     fail_to_save(OPENERS[opener](volume, fs, path, mode), data)
     (warning,) = warned()
-    assert "without storing" in warning and "KeyboardInterrupt" in warning
+    assert ("not replaced" if opener in WRAPPED else "without storing") in warning
+    assert "KeyboardInterrupt" in warning
+    assert unsaved(volume) == [b"new"] * (opener in WRAPPED)
     assert volume.get("f") == b"good"
     with OPENERS[opener](volume, fs, path, mode) as file:
         file.write(data)
@@ -83,7 +91,7 @@ def test_only_a_block_that_ends_well_replaces_the_file(volume, fs, path, warned,
 @pytest.mark.parametrize("opener", OPENERS)
 def test_at_a_free_path_only_the_files_own_block_discards(volume, fs, warned, opener):
     fail_to_save(OPENERS[opener](volume, fs, f"{volume.name}/f", "w"), "new")
-    is_wrapped = opener in ("closing", "OpenFile")
+    is_wrapped = opener in WRAPPED
     (warning,) = warned()
     assert ("may be incomplete" if is_wrapped else "without storing") in warning
     assert volume.exists("f") == is_wrapped
@@ -173,17 +181,63 @@ def test_libraries_that_close_the_file_while_their_error_propagates(volume, fs, 
             file.close()
 
     for save in (with_pyarrow, with_text, with_zipfile, with_tarfile, with_finally):
-        with pytest.raises((ValueError, FileNotFoundError)):
+        with pytest.raises((ValueError, OSError, holdfast.FailedPrecondition)):
             save()
         assert (volume.get("f"), len(warned())) == (b"good", 1), save.__name__
 
 
-def test_a_close_after_a_failed_write_is_not_silent(volume, path, warned):
+def test_a_close_after_a_failed_write_raises(volume, path, warned):
     file = volume.open("f", "wb")
     with pytest.raises(holdfast.errors.InvalidArgument):
         file.write(None)
-    file.close()
+    with pytest.raises(holdfast.errors.InvalidArgument):
+        file.close()
     assert (volume.get("f"), len(warned())) == (b"good", 1)
+
+
+@pytest.mark.parametrize("opener", OPENERS)
+def test_a_block_that_ignores_a_failed_write_raises(volume, fs, path, opener):
+    volume.update(quota_bytes=10)
+    with (
+        pytest.raises((holdfast.QuotaExceeded, OSError), match=r"quota|a write failed"),
+        OPENERS[opener](volume, fs, path, "w") as file,
+        pytest.raises((holdfast.QuotaExceeded, OSError)),
+    ):
+        file.write("x" * STREAM_BUFFER_BYTES)
+    assert volume.get("f") == b"good"
+
+
+@pytest.mark.parametrize("error", [KeyError, SystemExit, KeyboardInterrupt])
+@pytest.mark.parametrize("opener", ["volume", "fs"])
+def test_a_close_in_finally_raises_and_keeps_the_data(volume, fs, path, opener, error):
+    def save():
+        file = OPENERS[opener](volume, fs, path, "w")
+        try:
+            file.write("results")
+            raise error
+        finally:
+            file.close()
+            pytest.fail("close returned")
+
+    refusal = holdfast.FailedPrecondition if opener == "volume" else OSError
+    with pytest.raises(error if error is KeyboardInterrupt else refusal, match=r"\.f\.unsaved-"):
+        save()
+    assert (volume.get("f"), unsaved(volume)) == (b"good", [b"results"])
+
+
+@pytest.mark.parametrize("opener", WRAPPED)
+def test_a_wrappers_block_passes_on_the_programs_own_error(volume, fs, path, opener):
+    data = bytes(STREAM_BUFFER_BYTES + 1)
+
+    def save():
+        with OPENERS[opener](volume, fs, path, "wb") as file:
+            file.write(data)
+            raise KeyError
+
+    with pytest.raises(KeyError, match="unsaved-"):
+        save()
+    is_kept = unsaved(volume) == [data]
+    assert is_kept and volume.get("f") == b"good"
 
 
 def test_what_loses_no_data_gives_no_warning(volume, fs, path, warned):
@@ -261,9 +315,9 @@ def test_saving_while_an_error_is_handled_works(volume, fs, path, warned, opener
     try:
         raise KeyError
     except KeyError:
-        context.close()
-    (warning,) = warned()
-    assert volume.get("f") == b"report" and "The old file stays" in warning
+        with pytest.raises((holdfast.FailedPrecondition, OSError), match="was not replaced"):
+            context.close()
+    assert (volume.get("f"), unsaved(volume)) == (b"report", [b"doubtful"])
 
 
 @pytest.mark.parametrize("compression", [None, "gzip"])
@@ -286,16 +340,61 @@ def test_a_transaction_that_raises_reports_its_files(volume, fs, path, warned):
 
 @pytest.mark.parametrize(("mode", "data"), [("wb", b"new"), ("w", "new")])
 @pytest.mark.parametrize("opener", ["volume", "fs"])
-def test_a_file_that_is_never_closed_is_stored_unless_it_is_blank(
-    volume, fs, path, opener, mode, data
-):
+def test_a_file_that_is_never_closed_replaces_nothing(volume, fs, path, opener, mode, data):
     with pytest.raises(KeyError):
         OPENERS[opener](volume, fs, path, mode).write({}["missing"])
     assert volume.get("f") == b"good"
     OPENERS[opener](volume, fs, path, mode).write(data)
-    assert volume.get("f") == b"new"
+    assert (volume.get("f"), unsaved(volume)) == (b"good", [b"new"])
     OPENERS[opener](volume, fs, path, mode).close()
     assert volume.get("f") == b""
+    volume.delete("f")
+    OPENERS[opener](volume, fs, path, mode).write(data)
+    assert volume.get("f") == b"new"
+
+
+def test_a_wrapper_that_is_never_closed_replaces_nothing(volume, fs, path):
+    class Closer:
+        def __init__(self, file):
+            self._file = file
+            file.write(b"new")
+
+        def __del__(self):
+            self._file.close()
+
+    io.TextIOWrapper(volume.open("f", "wb"), "ascii").write("new")
+    io.BufferedWriter(volume.open("f", "wb")).write(b"new")
+    Closer(volume.open("f", "wb"))
+    fsspec.core.OpenFile(fs, path, "w").open().write("new")
+    gc.collect()
+    assert (volume.get("f"), unsaved(volume)) == (b"good", [b"new"] * 4)
+
+
+@pytest.mark.parametrize("writer", ["put", "batch", "open", "fsspec", "upload", "object"])
+def test_a_replaced_file_keeps_its_mode_owner_and_extended_attributes(volume, fs, writer):
+    xattrs = {"user.note": b"kept", "s3.content-encoding": b"gzip"}
+    volume.put("f", b"old", mode=0o4750, uid=7, gid=8, xattrs=xattrs, metadata={"md5": "old"})
+    match writer:
+        case "put":
+            volume.put("f", b"new")
+        case "batch":
+            volume.batch.put({"f": b"new"})
+        case "open":
+            with volume.open("f", "wb") as file:
+                file.write(b"new")
+        case "fsspec":
+            fs.pipe_file(f"{volume.name}/f", b"new")
+        case "upload":
+            (upload := volume.create_upload("f")).put_part(1, b"new")
+            upload.complete()
+        case "object":
+            volume.objects.put("f", b"new")
+    entry = volume.stat("f")
+    assert (entry.mode, entry.uid, entry.gid, entry.metadata) == (0o750, 7, 8, {})
+    assert volume.objects.stat("f").xattrs == ({} if writer == "object" else {"user.note": b"kept"})
+    assert volume.put("f", b"", mode=0o600).mode == 0o600
+    volume.symlink("f", "link")
+    assert volume.put("link", b"").mode == 0o644
 
 
 def test_an_open_that_fails_replaces_nothing(volume, fs, path):
@@ -342,3 +441,24 @@ def test_limited_keys_can_save_a_large_archive(flash_cluster, client, volume, ac
                 archive.writestr("member", data)
     is_equal = zipfile.ZipFile(io.BytesIO(volume.get("f"))).read("member") == data
     assert is_equal
+
+
+def test_a_key_that_cannot_read_replaces_nothing_at_a_seek(flash_cluster, client, volume, path):
+    def save(data, error=None):
+        with blind.open("f", "wb") as file:
+            file.write(data)
+            file.seek(0)
+            file.write(b"N")
+            if error:
+                raise error
+
+    key = client.keys.create(volumes=[volume.name], actions=["write"]).token
+    with holdfast.connect(flash_cluster.address, key=key, timeouts=PATIENT) as limited:
+        blind = limited.volume(volume.name)
+        with pytest.raises(KeyError):
+            save(b"new", KeyError)
+        with pytest.raises(holdfast.PermissionDenied):
+            save(bytes(STREAM_BUFFER_BYTES + 1))
+        assert volume.get("f") == b"good"
+        save(b"new")
+    assert volume.get("f") == b"New"

@@ -95,6 +95,7 @@ def test_what_s3_ignores_is_ignored(signer, base, bucket, bucket_as, key):
         "PUT /key?partNumber=1",
         "PUT /key?versionId=null",
         "GET ?continuation-token=a2V5",
+        "GET ?events=s3%3AObjectCreated%3APut",
     ],
 )
 def test_a_request_that_means_something_else_changes_nothing(signer, base, bucket, request_line):
@@ -102,6 +103,33 @@ def test_a_request_that_means_something_else_changes_nothing(signer, base, bucke
     method, suffix = request_line.split()
     assert signer.send(method, base + suffix).code == "NotImplemented"
     assert bucket.get("key") == b"kept"
+
+
+@pytest.mark.parametrize(
+    ("method", "header", "value"),
+    [
+        ("DELETE", "x-minio-force-delete", "true"),
+        ("PUT", "x-amz-meta-snowball-auto-extract", "true"),
+        ("PUT", "x-goog-if-generation-match", "0"),
+        ("PUT", "x-oss-forbid-overwrite", "true"),
+    ],
+)
+def test_another_vendors_condition_or_action_is_refused(
+    signer, base, bucket, method, header, value
+):
+    bucket.put("key", b"kept")
+    assert signer.send(method, f"{base}/key", headers={header: value}).code == "NotImplemented"
+    assert bucket.get("key") == b"kept"
+
+
+@pytest.mark.parametrize("listing", ["list-type=2", "versions"])
+def test_a_listing_has_metadata_and_tags_for_those_who_ask(signer, base, bucket, listing):
+    bucket.put("key", Metadata={"run_id": "<7>"}, Tagging="team=a%26b", ContentType="text/x-log")
+    body = signer.send("GET", f"{base}?{listing}&metadata=true").body.decode()
+    assert "<content-type>text/x-log</content-type>" in body
+    assert "<X-Amz-Meta-Run_id>&lt;7&gt;</X-Amz-Meta-Run_id>" in body
+    assert "<UserTags>team=a%26b</UserTags>" in body
+    assert b"UserTags" not in signer.send("GET", f"{base}?{listing}").body
 
 
 def test_a_copy_of_a_range_is_not_taken_for_a_whole_one(signer, base, bucket):

@@ -66,7 +66,12 @@ def test_s3_reads_lists_and_copies_what_links_lead_to(bucket, volume):
 def test_s3_changes_a_link_and_never_its_target(bucket, volume):
     with fails("InvalidRequest", "symbolic link"):
         bucket.put("run/latest/state", b"two")
-    bucket.delete_object(Key="run/latest/state")
+    with fails("InvalidRequest", "symbolic link"):
+        bucket.delete_object(Key="run/latest/state")
+    deleted = bucket.delete_objects(Delete={"Objects": [{"Key": "run/latest/state"}]})
+    assert [it["Code"] for it in deleted["Errors"]] == ["InvalidRequest"]
+    with fails("InvalidRequest", "symbolic link"):
+        bucket.put_object_tagging(Key="hub/main/config.json", Tagging={"TagSet": []})
     bucket.put("hub/main/config.json", b"new")
     assert bucket.get("run/latest/state") == b"one" and bucket.get("hub/blobs/1") == b"{}"
     for entry in bucket.list_object_versions()["Versions"]:

@@ -91,7 +91,7 @@ async def head_bucket(call: Call) -> Response:
     return Response(200, {"x-amz-bucket-region": call.region, VOLUME_HEADER: volume_id})
 
 
-@operation("DeleteBucket", "DELETE /bucket")
+@operation("DeleteBucket", "DELETE /bucket", headers=["x-minio-force-delete"])
 async def delete_bucket(call: Call) -> Response:
     """Deletes a bucket, which must have no files, versions or snapshots."""
     if "@" in call.bucket:

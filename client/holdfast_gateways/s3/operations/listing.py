@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Iterable
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from holdfast import ObjectInfo, ObjectPage, UploadInfo
 from holdfast_gateways.runtime.dates import iso_date
 from holdfast_gateways.s3.call import Call
-from holdfast_gateways.s3.objects.attributes import modified_s, quoted
-from holdfast_gateways.s3.protocol.errors import invalid_argument
+from holdfast_gateways.s3.objects.attributes import (
+    METADATA_PREFIX,
+    STORED_HEADERS,
+    modified_s,
+    quoted,
+    to_headers,
+)
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_gateways.s3.protocol.xml_writer import NOT_IN_XML, document, element, escaped, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
 
 _PAGE_MAX = 1000
 _SHARED = ("prefix", "delimiter", "encoding-type")
+_OF_OBJECTS = (*_SHARED, "max-keys", "metadata")
+_XML_NAME = re.compile(r"[A-Za-z0-9_.-]+")
 
 
 class _Listing:
@@ -26,6 +35,9 @@ class _Listing:
         self.delimiter = call.query.get("delimiter", "")
         self.limit = call.request.integer(limit_name, _PAGE_MAX, _PAGE_MAX)
         self._encoding = call.query.get("encoding-type")
+        self._has_metadata = call.query.get("metadata") == "true"
+        if self._has_metadata and call.is_anonymous:
+            raise S3Error("AccessDenied", "a listing with metadata must be signed")
         if self._encoding not in (None, "url"):
             raise invalid_argument("encoding-type", self._encoding, "can only be url")
 
@@ -61,6 +73,8 @@ class _Listing:
                 f"<ETag>{escaped(quoted(info.etag))}</ETag><Size>{info.size}</Size>"
                 "<StorageClass>STANDARD</StorageClass>"
             )
+            if self._has_metadata:
+                extra += _metadata(info)
         key, modified = escaped(self.name(info.key)), iso_date(modified_s(info))
         return f"<{tag}><Key>{key}</Key><LastModified>{modified}</LastModified>{extra}</{tag}>"
 
@@ -69,7 +83,7 @@ class _Listing:
         return entries + self.prefixes(page.prefixes)
 
 
-@operation("ListObjects", "GET /bucket", [*_SHARED, "max-keys", "marker"])
+@operation("ListObjects", "GET /bucket", [*_OF_OBJECTS, "marker"])
 async def list_objects(call: Call) -> Response:
     """Lists objects with version 1 of the API, which pages by `marker`."""
     listing, marker = _Listing(call), call.query.get("marker", "")
@@ -89,7 +103,7 @@ async def list_objects(call: Call) -> Response:
 @operation(
     "ListObjectsV2",
     "GET /bucket list-type",
-    [*_SHARED, "max-keys", "start-after", "continuation-token", "fetch-owner"],
+    [*_OF_OBJECTS, "start-after", "continuation-token", "fetch-owner"],
 )
 async def list_objects_v2(call: Call) -> Response:
     """Lists objects. A continuation token encodes the last key or prefix of its page."""
@@ -116,7 +130,7 @@ async def list_objects_v2(call: Call) -> Response:
 @operation(
     "ListObjectVersions",
     "GET /bucket versions",
-    [*_SHARED, "max-keys", "key-marker", "version-id-marker"],
+    [*_OF_OBJECTS, "key-marker", "version-id-marker"],
 )
 async def list_object_versions(call: Call) -> Response:
     """Lists each key's versions and delete markers, the newest first."""
@@ -197,6 +211,16 @@ def _first_uploads(
         if len(found) > 4 * _PAGE_MAX:
             found = set(sorted(found)[: listing.limit + 1])
     return sorted(found)[: listing.limit + 1]
+
+
+def _metadata(info: ObjectInfo) -> str:
+    """Returns MinIO's extension of a listing, in which `mc find` searches for metadata and tags."""
+    found = to_headers(info)
+    headers = {it: found.get(it.title()) for it in STORED_HEADERS}
+    for name in filter(_XML_NAME.fullmatch, info.metadata):
+        words = (METADATA_PREFIX + name).split("-")
+        headers["-".join(map(str.capitalize, words))] = info.metadata[name]
+    return element("UserMetadata", fields(**headers)) + fields(UserTags=urlencode(info.tags))
 
 
 def _token_of(key: str) -> str:

@@ -11,8 +11,8 @@ from holdfast_gateways.s3.protocol.errors import not_implemented
 _SUB_RESOURCES = frozenset(
     """
     abac accelerate acl analytics annotation annotationName append attributes cors
-    default-storage-class delete encryption intelligent-tiering inventory legal-hold lifecycle
-    location logging max-directory-buckets metadataAnnotationTable metadataConfiguration
+    default-storage-class delete encryption events intelligent-tiering inventory legal-hold
+    lifecycle location logging max-directory-buckets metadataAnnotationTable metadataConfiguration
     metadataInventoryTable metadataJournalTable metadataTable metrics notification object-lock
     ownershipControls part policy policyStatus publicAccessBlock renameObject replication
     requestPayment restore retention select select-type session tagging torrent uploads
@@ -33,6 +33,7 @@ _POSITIONS = frozenset(
 )
 """Parameters that select a page, a part, an upload or a version, unless they are empty."""
 _UNSUPPORTED_HEADERS = (
+    "cf-copy-destination-if-",
     "x-amz-bucket-namespace",
     "x-amz-checksum-",
     "x-amz-copy-source-range",
@@ -40,12 +41,18 @@ _UNSUPPORTED_HEADERS = (
     "x-amz-forbid-overwrite",
     "x-amz-grant-",
     "x-amz-if-",
+    "x-amz-meta-snowball-auto-extract",
     "x-amz-object-if-",
     "x-amz-object-lock-",
     "x-amz-rename-source",
     "x-amz-server-side-encryption",
     "x-amz-website-redirect-location",
     "x-amz-write-offset-bytes",
+    "x-cos-forbid-overwrite",
+    "x-goog-if-",
+    "x-minio-extract",
+    "x-minio-force-delete",
+    "x-oss-forbid-overwrite",
 )
 """The name prefixes of the headers that are refused instead of ignored."""
 _HARMLESS_HEADERS: dict[str, str | None] = {
@@ -53,7 +60,8 @@ _HARMLESS_HEADERS: dict[str, str | None] = {
     "x-amz-checksum-algorithm": None,
     "x-amz-checksum-mode": None,
     "x-amz-checksum-type": None,
-    "x-amz-forbid-overwrite": "false",
+    **{f"x-{it}-forbid-overwrite": "false" for it in ("amz", "cos", "oss")},
+    "x-amz-meta-snowball-auto-extract": "false",
     "x-amz-object-lock-legal-hold": "off",
     "x-amz-server-side-encryption-bucket-key-enabled": "false",
 }

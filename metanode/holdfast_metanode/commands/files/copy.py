@@ -14,7 +14,7 @@ from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
-from holdfast_metanode.commands.files.rules import describe
+from holdfast_metanode.commands.files.rules import describe, new_file
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.sites.residency import check_copy
 from holdfast_proto import namespace_pb2 as ns
@@ -28,10 +28,13 @@ from holdfast_proto import namespace_pb2 as ns
     makes_version=True,
 )
 def copy(batch: Batch, operation: ops.Copy, result: ns.OperationResult) -> None:
-    """Copies a file. A copied object has only the attributes that the operation gives it."""
+    """Copies a file. A copied object gets none of its source's attributes."""
     editor, source = batch.editor(operation.target.volume), find_source(batch, operation)
     _, replaced = rules.find_replaced(editor, operation.target)
-    inode = new_inode(source.kind, batch.now_ms)
+    if operation.target.as_object:
+        inode = new_file(editor, operation.target, replaced)
+    else:
+        inode = new_inode(source.kind, batch.now_ms)
     for field in ("size", "target", "inline", "extents"):
         setattr(inode, field, getattr(source, field))
     if not operation.target.as_object:

@@ -83,6 +83,8 @@ def _delete_object(batch: Batch, operation: ops.Delete, result: ns.OperationResu
     """
     editor, key = batch.editor(operation.target.volume), operation.target.path.encode()
     node = objects.find_object(editor.tree, key)
+    if node is None and editor.level >= levels.KEPT_MODES:
+        rules.check_not_below_link(editor, key)
     if node is not None:
         _check_conditions(editor, operation, node)
     elif operation.if_ctime_ns:

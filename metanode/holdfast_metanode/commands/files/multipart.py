@@ -17,7 +17,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
 from holdfast_metanode.commands.files.permissions import creator_of
-from holdfast_metanode.commands.files.rules import describe, packed
+from holdfast_metanode.commands.files.rules import describe_new, new_file, packed
 from holdfast_metanode.state.namespace.extent_pages import flattened, is_paged
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count, count_extents
 from holdfast_proto import namespace_pb2 as ns
@@ -132,14 +132,14 @@ def complete_upload(
         check_extent_count(len(extents))
         size += part.size
         check_file_size(size)
-    inode = new_inode(FILE, batch.now_ms)
+    inode = new_file(editor, operation.target, replaced)
     inode.extents, inode.size = packed(extents), size
     rules.set_attributes(inode, upload.attributes)
     rules.set_attributes(inode, operation.attributes)
     released = sum(part.size for part in stored.values())
     # Store the file before removing the parts, so that the slices always have a reference.
     node = rules.store_file(editor, operation.target, operation.etag, inode, replaced, released)
-    describe(editor.tree, operation.target, node, result)
+    describe_new(editor, operation.target, node, replaced, result)
     uploads.remove(upload)
 
 

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace import rules
-from holdfast_kvstore.namespace.editor import new_inode
-from holdfast_kvstore.namespace.tree import FILE
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.commands.files.rules import describe, packed
+from holdfast_metanode.commands.files.rules import describe_new, new_file, packed
 from holdfast_proto import namespace_pb2 as ns
 
 
@@ -25,7 +23,7 @@ def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
     target, data = operation.target, operation.data
     editor = batch.editor(target.volume)
     _, replaced = rules.find_replaced(editor, target)
-    inode = new_inode(FILE, batch.now_ms)
+    inode = new_file(editor, target, replaced)
     if operation.attributes is not None:
         rules.set_attributes(inode, operation.attributes)
     if editor.granted_inode:  # A mount has merged its deferred `create` and `update` into this put.
@@ -37,4 +35,4 @@ def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
         extents = batch.slices.extents_of(data.pieces, target.volume, 0)
         inode.extents, inode.size = packed(extents), extents[-1].end
     node = rules.store_file(editor, target, operation.etag, inode, replaced)
-    describe(editor.tree, target, node, result)
+    describe_new(editor, target, node, replaced, result)

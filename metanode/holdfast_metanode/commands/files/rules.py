@@ -2,16 +2,45 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.namespace.editor import Editor, new_inode
 from holdfast_kvstore.namespace.operations import Target
 from holdfast_kvstore.namespace.rules import check_conditions
-from holdfast_kvstore.namespace.tree import Node, Tree
+from holdfast_kvstore.namespace.tree import FILE, Node, Tree
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import versions
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count
 from holdfast_metanode.state.namespace.listing import describe_object
 from holdfast_proto import namespace_pb2 as ns
+
+_KEPT_MODE_BITS = 0o1777
+"""New content loses the set-ID bits, as it does by a write."""
+_KEPT_XATTRS = ("user.", "trusted.")
+"""The extended attributes of programs. The others are Holdfast's, and describe the old content."""
+
+
+def new_file(editor: Editor, target: Target, replaced: Node | None) -> ns.Inode:
+    """Returns an empty file, with the attributes that it keeps from the file that it replaces."""
+    inode = new_inode(FILE, editor.now_ms)
+    if replaced is None or editor.level < levels.KEPT_MODES:
+        return inode
+    if (old := replaced.inode).kind == FILE and not old.special:
+        inode.mode, inode.uid, inode.gid = old.mode & _KEPT_MODE_BITS, old.uid, old.gid
+        for name in () if target.as_object else old.xattrs:
+            if name.startswith(_KEPT_XATTRS):
+                inode.xattrs[name] = old.xattrs[name]
+    return inode
+
+
+def describe_new(
+    editor: Editor, target: Target, node: Node, replaced: Node | None, result: ns.OperationResult
+) -> None:
+    """Describes a file from `new_file`. The caller may have no right to read what it has kept."""
+    describe(editor.tree, target, node, result)
+    if replaced is not None and not target.as_object and editor.level >= levels.KEPT_MODES:
+        result.entry.inode.xattrs.clear()
 
 
 def find_target(tree: Tree, target: Target) -> Node:

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import ConditionFailed, InvalidArgument
+from holdfast_kvstore.errors import ConditionFailed, FailedPrecondition, InvalidArgument
 from holdfast_kvstore.namespace import files, rules
 from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace.translation import data_of, read_set_attributes, read_update
-from holdfast_kvstore.namespace.tree import Node
+from holdfast_kvstore.namespace.tree import SYMLINK, Node
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import RETURNED_EXTENTS_MAX
 from holdfast_metanode.commands.files.content import StoredContent, set_extents
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.rules import describe, find_target
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_metanode.state.namespace.extent_pages import flattened
 from holdfast_metanode.state.namespace.extent_tree import ExtentTree
@@ -140,5 +141,11 @@ def set_attributes(batch: Batch, operation: ops.SetAttributes, result: ns.Operat
     """Changes the mode, owner, times, metadata, tags or extended attributes."""
     editor = batch.editor(operation.target.volume)
     node = find_target(editor.tree, operation.target)
+    is_followed = operation.target.as_object and operation.target.version is None
+    if is_followed and node.inode.kind == SYMLINK and editor.level >= levels.KEPT_MODES:
+        raise FailedPrecondition(
+            f"{node.quoted} is a symbolic link, which has the tags and the ACL of its target: use "
+            "the key that it leads to"
+        )
     files.set_attributes(editor, operation, node)
     describe(editor.tree, operation.target, node, result)

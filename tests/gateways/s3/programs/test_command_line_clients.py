@@ -159,6 +159,9 @@ def test_mc_mirrors_copies_and_finds_with_attributes(mc, volume, files, tmp_path
     mc("cp", "-a", f"{remote}/tree/small.txt", "one.txt")
     assert (tmp_path / "one.txt").stat().st_mode & 0o777 == 0o640
     assert mc("find", f"{remote}/tree", "--larger", "1MB").split() == [f"{remote}/tree/large.bin"]
+    volume.set_attributes("tree/small.txt", tags={"team": "a b"}, metadata={"run": "7"})
+    for option, wanted in (("--tags", "team=a b"), ("--metadata", "run=7")):
+        assert mc("find", f"{remote}/tree", option, wanted).split() == [f"{remote}/tree/small.txt"]
     assert json.loads(mc("--json", "du", f"{remote}/tree"))["objects"] == len(files)
     mc("rm", "--recursive", "--force", remote)
     assert list(volume.list()) == []
