@@ -38,6 +38,8 @@ _WAITING_READS_MAX = 256
 """The most concurrent long polls, each with its own connection. Further readers poll in batches."""
 OWN_SUBTREE_LEASE: ContextVar[int] = ContextVar("own_lease", default=0)
 """The id of the caller's subtree lease. Operations that carry it do not recall that lease."""
+IS_IMPORT: ContextVar[bool] = ContextVar("is_import", default=False)
+"""Whether the caller is an import. Nobody else may read a volume whose import is unfinished."""
 
 
 class Namespace(LocalSite):
@@ -73,6 +75,9 @@ class Namespace(LocalSite):
 
     def read_all(self, operations: Sequence[ns.ReadOperation]) -> list[Outcome]:
         self.session.check_usable()
+        if IS_IMPORT.get():
+            for operation in operations:
+                operation.of_import = True
         return self.router.read_all(_with_caller(operations))
 
     def allocate(self, lease: SliceLease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:

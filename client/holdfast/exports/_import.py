@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import ExitStack
 from itertools import islice
 
 from holdfast._cluster import Cluster
 from holdfast._volumes.batcher import checked
 from holdfast._volumes.data.writing import Stream
+from holdfast._volumes.namespace import IS_IMPORT
 from holdfast._volumes.objects.values import LifecycleRule
 from holdfast._volumes.operations import configured
 from holdfast._volumes.posix.values import FileRef, FileWrite
@@ -130,7 +132,8 @@ def import_volume(
     if not begun:
         _begun(cluster, name)  # Check again, because reading the manifests took time.
         volume.objects.configure(properties={UNFINISHED_IMPORT: mark})
-    with ThreadPoolExecutor(REQUESTS_MAX) as pool:
+    with ThreadPoolExecutor(REQUESTS_MAX) as pool, ExitStack() as stack:
+        stack.callback(IS_IMPORT.reset, IS_IMPORT.set(True))
         restore = _Restore(volume, linked, f".import-{state.checksum[:16]}")
         for batch in grouped(repository.entries(state), _BATCH_BYTES, _weight):
             steps = restore.plan(batch, is_resumed=bool(begun))

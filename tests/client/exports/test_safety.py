@@ -146,6 +146,17 @@ def test_an_interrupted_import_is_continued(client, volume, export, url, monkeyp
     assert UNFINISHED_IMPORT in client.volume(name).objects.settings().properties
     with pytest.raises(holdfast.FailedPrecondition, match="unfinished"):
         exports.export_volume(client, name, f"{url}-2")
+    partial = client.volume(name)
+    for use in (
+        lambda: partial.get("d/0"),
+        lambda: partial.exists("d/4"),
+        lambda: list(partial.list()),
+        partial.objects.list_page,
+        lambda: partial.snapshot("early"),
+        lambda: partial.clone(f"{name}-clone"),
+    ):
+        with pytest.raises(holdfast.FailedPrecondition, match="unfinished"):
+            use()
     volume.delete("d/1")
     export()
     with pytest.raises(holdfast.AlreadyExists, match="another state"):

@@ -236,12 +236,23 @@ class NamespaceService(NamespaceServicer):
     @audited("name", "target")
     async def SnapshotVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
         check_store_room(self._member)
+        await self._check_imported(request)
         return await self._manage("snapshot_volume", request)
 
     @audited("name", "target")
     async def CloneVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
         check_store_room(self._member)
+        await self._check_imported(request)
         return await self._manage("clone_volume", request)
+
+    async def _check_imported(self, request: ns.VolumeRequest) -> None:
+        """Refuses to copy an unfinished import, because the copy would not be marked."""
+        tenant, caller = await authenticate_writer(self._member)
+        with self._member.machine.view() as view:
+            name = request.name[:_NAME_CHARACTERS_MAX]
+            volume = catalog.find_volume(view.reader, tenant.number, name)
+            if volume and caller.covers(volume) and catalog.is_importing(view.reader, volume):
+                raise catalog.unfinished_import(volume)
 
     @audited("name", "target")
     async def RollbackVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:

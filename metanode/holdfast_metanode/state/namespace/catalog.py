@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from holdfast_kvstore.cluster.sites import moved
-from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
+from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound, QuotaExceeded
+from holdfast_kvstore.objects.export_marks import UNFINISHED_IMPORT
 from holdfast_kvstore.objects.limits import LIFECYCLE_RULES_MAX, SETTINGS_BYTES_MAX
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_kvstore.objects.slices import STANDARD_CLASSES
@@ -236,6 +237,22 @@ def settings_of(reader: Reader, volume: ns.VolumeRecord) -> ns.VolumeSettings:
     """
     return ns.VolumeSettings.FromString(
         reader.get(rows_prefix(volume.private_rows) + SETTINGS) or b""
+    )
+
+
+def is_importing(reader: Reader, volume: ns.VolumeRecord) -> bool:
+    """Returns whether a volume holds an unfinished import."""
+    stored = reader.get(rows_prefix(volume.private_rows) + SETTINGS) or b""
+    # Reads call this, so settings that may be large are parsed only if they could have the mark.
+    is_possible = UNFINISHED_IMPORT.encode() in stored
+    return is_possible and UNFINISHED_IMPORT in settings_of(reader, volume).properties
+
+
+def unfinished_import(volume: ns.VolumeRecord) -> FailedPrecondition:
+    """Returns the error for a use of a volume that `is_importing`."""
+    return FailedPrecondition(
+        f"the import into volume {volume.name!r} is unfinished: wait for its end, or run "
+        "`holdfast volume import` again"
     )
 
 

@@ -27,7 +27,13 @@ from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace.addressing import check_not_reset, present_path
-from holdfast_metanode.state.namespace.catalog import is_unlimited, spaces_holding, usage_of
+from holdfast_metanode.state.namespace.catalog import (
+    is_importing,
+    is_unlimited,
+    spaces_holding,
+    unfinished_import,
+    usage_of,
+)
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
     count_changes,
@@ -72,6 +78,7 @@ class Reads:
         self._caller = caller
         self._trees: dict[int, Tree] = {}
         self._volume_rights: dict[int, VolumeRights] = {}
+        self._importing: set[int] = set()
         self.is_audited = False
         self._is_reusable, self._uses, self._located = True, 0, 0
         self.blockers: set[tuple[int, SubtreeLeaseName]] = set()
@@ -105,6 +112,8 @@ class Reads:
                 return
             raise InvalidArgument(f"read operation {operation.kind} is not known")
         tree = self._trees.get(operation.volume) or self._open_volume(operation.volume)
+        if operation.volume in self._importing and not operation.of_import:
+            raise unfinished_import(tree.volume)
         if not operation.HasField("lineage"):
             self._run(handler, tree, operation, result)
             return
@@ -186,6 +195,8 @@ class Reads:
             rows = Rows(self._reader, stack_of(self._reader, volume.layer))
             self._trees[volume.id] = Tree(rows, volume)
             self._volume_rights[volume.id] = self._caller.rights_in(volume.name)
+            if is_importing(self._reader, volume):
+                self._importing.add(volume.id)
             self.is_audited |= audit_level(self._reader, volume) == "all"
             # Whether a shared volume is served depends on the time.
             self._is_reusable &= not volume.home and len(self._trees) < _REUSED_VOLUMES_MAX
