@@ -21,9 +21,10 @@ Tensors = Iterator[tuple[str, Any]]
 def from_volume(url: str) -> Tensors:
     """As the load format `holdfast` reads, from a new connection on."""
     from holdfast.engines.vllm.loader.settings import LoaderSettings
-    from holdfast.engines.vllm.loader.stored_model import SAFETENSORS, StoredModel
+    from holdfast.engines.vllm.loader.stored_model import StoredModel
     from holdfast.engines.vllm.loader.tensor_reader import TensorReader
     from holdfast.engines.vllm.loader.url import ModelUrl
+    from holdfast_kvstore.objects.weights import SAFETENSORS
 
     settings = LoaderSettings(transport="tcp")
     with settings.connect() as cluster, StoredModel(cluster, ModelUrl.parse(url)) as model:

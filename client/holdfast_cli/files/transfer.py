@@ -27,6 +27,7 @@ from holdfast_cli.files.bucket_store import BucketStore
 from holdfast_cli.files.store import CHUNK_BYTES, FILE_ERRORS, FileError, Item, Store
 from holdfast_cli.files.volume_store import VolumeStore
 from holdfast_cli.output.console import counted, human_bytes, print_error, progress_bars
+from holdfast_kvstore.objects.weights import MODEL_FILES_MAX, SAFETENSORS
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.text import printable
 
@@ -125,6 +126,7 @@ class Transfer:
         self._batch: list[Copy] = []
         self._batch_bytes = 0
         self._directories: list[Copy] = []
+        self._weights: list[Copy] = []
         self._is_cancelled = False
         self._lock = Lock()
         self._bars = progress_bars()
@@ -145,7 +147,26 @@ class Transfer:
             with self.failures.catching(copy.name):
                 copy.destination.begin_directory(copy.result)
                 self._directories.append(copy)
-        elif item.kind == "file" and item.size <= _SMALL_FILE_BYTES and not _is_remote(copy):
+        elif self.overwrite and copy.path.endswith(SAFETENSORS):
+            self._weights.append(copy)
+            if len(self._weights) == MODEL_FILES_MAX:
+                self._send_weights()
+        else:
+            self._start(copy)
+
+    def _send_weights(self) -> None:
+        """Marks all weights that will be replaced, and only then begins to replace them."""
+        copies, self._weights = self._weights, []
+        for store, group in groupby(copies, lambda it: it.destination):
+            if isinstance(store, VolumeStore):
+                others = (it for it in group if it.source.name(it.item.path) != store.name(it.path))
+                store.mark_superseded([it.path for it in others])
+        for copy in copies:
+            self._start(copy)
+
+    def _start(self, copy: Copy) -> None:
+        item = copy.item
+        if item.kind == "file" and item.size <= _SMALL_FILE_BYTES and not _is_remote(copy):
             self._add_to_batch(copy)
         else:
             self.submit(partial(self._copy_one, copy))
@@ -162,6 +183,7 @@ class Transfer:
 
     def drain(self) -> None:
         """Waits for all queued work. The directories' attributes are set later."""
+        self._send_weights()
         self._send_batch()
         self._wait_until_at_most(0)
 

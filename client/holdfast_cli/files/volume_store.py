@@ -13,6 +13,7 @@ from holdfast.errors import (
     HoldfastError,
     InvalidArgument,
     IsADirectory,
+    NotFound,
     PermissionDenied,
 )
 from holdfast_cli.files.links import followed
@@ -28,6 +29,7 @@ from holdfast_cli.files.store import (
 )
 from holdfast_kvstore.objects.names import encode_path
 from holdfast_kvstore.objects.s3_attributes import xattr_of
+from holdfast_kvstore.objects.weights import SUPERSEDED
 
 _XATTRS = {name: xattr_of(name) for name in HEADERS}
 """The extended attributes in which the S3 gateway keeps the headers."""
@@ -156,6 +158,15 @@ class VolumeStore:
                 if_absent=not overwrite,
                 mtime_ns=item.mtime_ns,
             )
+
+    def mark_superseded(self, paths: Sequence[str]) -> None:
+        """Marks those of the files that exist as about to be replaced."""
+        valid = [self.root + path for path in paths if not self._path_error(path)]
+        found = self.volume.batch.stat(valid, return_exceptions=True)
+        for path, entry in zip(valid, found, strict=True):
+            if not isinstance(entry, NotFound):
+                with suppress(NotFound, PermissionDenied):  # The copy reports a refusal itself.
+                    self.volume.set_attributes(path, xattrs={SUPERSEDED: b"1"})
 
     def set_mode(self, item: Item) -> None:
         self.volume.set_attributes(self.root + item.path, mode=item.mode)

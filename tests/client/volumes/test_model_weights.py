@@ -17,10 +17,12 @@ from holdfast.errors import (
     ConditionFailed,
     ConfigInvalid,
     Corrupt,
+    FailedPrecondition,
     InvalidArgument,
     NotFound,
     Unsupported,
 )
+from holdfast_cli.exit_codes import ExitCode
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20
@@ -301,3 +303,24 @@ def test_the_plugin_only_warns_if_vllm_lacks_what_it_needs():
     )
     assert done.returncode == 0
     assert "the load format holdfast is not available" in done.stderr
+
+
+@pytest.mark.parametrize("command", [["cp", "-rf"], ["sync"]])
+def test_a_model_whose_upload_stopped_between_shards_is_refused(
+    run, model, opened, tmp_path, command
+):
+    (source := tmp_path / "source").mkdir()
+    (source / SHARDS[0]).write_bytes(first := save(tensors_of(SHARDS[0], seed=1)))
+    (source / SHARDS[1]).write_bytes(save({"large": np.zeros(8 * MIB, np.uint8)}))
+    upload = [*command, f"{source}/", f"holdfast://{model.name}/model"]
+    model.update(quota_bytes=model.info().used_bytes + 4 * MIB)
+    assert "quota" in run(*upload, expect=ExitCode.FAILED).stderr
+    is_replaced = model.get(f"model/{SHARDS[0]}") == first
+    assert is_replaced
+    model.snapshot("mixed")
+    for name in (model.name, f"{model.name}@mixed"):
+        with pytest.raises(FailedPrecondition, match=f"may mix two models.*{SHARDS[1]}"):
+            opened(name=name)
+    model.update(quota_bytes=0)
+    run(*upload)
+    opened().close()

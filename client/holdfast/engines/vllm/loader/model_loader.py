@@ -150,10 +150,16 @@ def _closing(weights: Weights, stack: ExitStack) -> Weights:
 
 def _check_workers_agree(vllm_config: Any) -> None:
     """Raises if the hosts of a multi-node engine have resolved a URL to different versions."""
-    if vllm_config.parallel_config.enable_elastic_ep:
-        return  # A worker that joins later would wait forever for the broadcast.
     draft = getattr(vllm_config.speculative_config, "draft_model_config", None)
     urls = [getattr(config, "model_weights", "") for config in (vllm_config.model_config, draft)]
+    if vllm_config.parallel_config.enable_elastic_ep:
+        # A worker that joins later would wait forever for the broadcast.
+        if any("@" not in ModelUrl.parse(url).volume for url in filter(is_model_url, urls)):
+            raise ConfigInvalid(
+                "with elastic expert parallelism, workers could find different files: take a "
+                "snapshot, and serve holdfast://VOLUME@SNAPSHOT/DIRECTORY"
+            )
+        return
     versions = [version_in(url) for url in urls]
     if get_world_group().broadcast_object(versions) != versions:
         raise ConditionFailed(

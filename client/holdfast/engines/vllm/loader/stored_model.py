@@ -17,14 +17,20 @@ from typing import Self
 from holdfast import Cluster, Entry, PinnedFile, Volume
 from holdfast.engines.vllm.loader.header import Header, read_header
 from holdfast.engines.vllm.loader.url import ModelUrl
-from holdfast.errors import ConditionFailed, Corrupt, InvalidArgument, NotFound
+from holdfast.errors import (
+    ConditionFailed,
+    Corrupt,
+    FailedPrecondition,
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+)
+from holdfast_kvstore.objects.weights import MODEL_FILES_MAX, SAFETENSORS, SUPERSEDED
 from holdfast_kvstore.runtime.files import sync
 
-SAFETENSORS = ".safetensors"
 _INDEX = ".safetensors.index.json"
 _CONSOLIDATED = "consolidated"
 _NUMBERED = re.compile(r"(.+)-\d+-of-(\d+)\.safetensors")
-_ENTRIES_MAX = 10_000
 _SMALL_FILE_BYTES = 64 << 20
 """The largest non-safetensors file that is copied. Larger ones hold weights in other formats."""
 _LOCAL_BYTES_MAX = 2 << 30
@@ -38,6 +44,7 @@ class StoredModel:
     Raises:
         NotFound: The directory is empty, or one of its symbolic links leads nowhere.
         ConditionFailed: The URL has a version, and the directory has another one.
+        FailedPrecondition: An upload that replaces the weights has not finished.
     """
 
     def __init__(self, cluster: Cluster, url: ModelUrl) -> None:
@@ -62,6 +69,7 @@ class StoredModel:
                 )
             if not self.files:
                 raise NotFound(f"{url.directory} is not a directory with a model's files")
+            self._check_uploaded()
             self._pins = pins.pop_all()
 
     @property
@@ -141,10 +149,10 @@ class StoredModel:
     def _names(self) -> Iterator[str]:
         prefix = self._url.prefix
         for count, entry in enumerate(self.volume.list(prefix, recursive=True), 1):
-            if count > _ENTRIES_MAX:
+            if count > MODEL_FILES_MAX:
                 raise InvalidArgument(
-                    f"{self._url.directory} has more than {_ENTRIES_MAX} files: name a directory "
-                    "that holds only one model"
+                    f"{self._url.directory} has more than {MODEL_FILES_MAX} files: name a "
+                    "directory that holds only one model"
                 )
             name = entry.path.removeprefix(prefix)
             # Skip hidden files, directories, and S3 keys that would escape from a local folder.
@@ -165,6 +173,19 @@ class StoredModel:
         safetensors files in subfolders itself, such as a pooling layer's."""
         is_small = self.files[name].info.size <= _SMALL_FILE_BYTES
         return not name.endswith(SAFETENSORS) or ("/" in name and is_small)
+
+    def _check_uploaded(self) -> None:
+        """Raises if a pinned file is superseded, or has been replaced since it was pinned."""
+        weights = [file.info for name, file in self.files.items() if name.endswith(SAFETENSORS)]
+        found = self.volume.objects.stat_many((it.path, None) for it in weights)
+        for pinned, info in zip(weights, found, strict=True):
+            if isinstance(info, HoldfastError):
+                raise info
+            if SUPERSEDED in info.xattrs or info.etag != pinned.etag:
+                raise FailedPrecondition(
+                    f"{self._url.directory} may mix two models, because an upload has not finished "
+                    f"replacing {pinned.path!r}: wait for it, or repeat it with `holdfast cp -rf`"
+                )
 
     def _check_numbered(self, names: list[str]) -> None:
         """Raises NotFound if a file of a set `NAME-i-of-n` is missing. An interrupted copy may also
