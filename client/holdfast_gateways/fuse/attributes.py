@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+from math import inf
 from time import monotonic
 from typing import Any
 
@@ -84,7 +85,8 @@ class Attributes:
 
     def _valid_s(self, node: Node) -> float:
         if self._is_snapshot:
-            return LASTING_S
+            # Every path walk needs the attributes of a directory, and so has the key checked.
+            return ATTRIBUTES_S if node.entry.is_dir else LASTING_S
         if not self._mount.is_exact(node):
             left_s = ATTRIBUTES_S + AGE_S_MAX - self._mount.age_s(node)
             valid_s = max(0.0, min(ATTRIBUTES_S, left_s))
@@ -97,9 +99,19 @@ class Attributes:
     def getattr(self, request: FuseRequest, node: Node) -> EntryReply:
         """Returns a node's attributes. For a directory, it first expires outdated names, because
         the kernel sends this request before it resolves a name in that directory."""
+        node.asked_at_s = inf
+        try:
+            return self._getattr(request, node)
+        finally:
+            node.asked_at_s = monotonic()
+
+    def _getattr(self, request: FuseRequest, node: Node) -> EntryReply:
         if node.entry.is_dir:
             self._mount.kernel.check_names(node)
-        self._refresh(node, is_replying=True)
+        if self._is_snapshot:
+            self._mount.key.verify()
+        else:
+            self._refresh(node, is_replying=True)
         if not node.has_outdated_pages:
             return self.reply(node)
         stat = self._stat(node)
@@ -148,7 +160,10 @@ class Attributes:
             "mtime_ns": mtime_ns,
         }
         attributes = {name: value for name, value in given.items() if value is not None}
-        if size is not None and handle is None:
+        # The kernel sends the truncation of an open with O_TRUNC without the new handle. It is
+        # committed with the writes that follow, so that nobody sees the file empty.
+        is_of_open = size == 0 and file is not None and file.opener == request.pid
+        if size is not None and handle is None and not is_of_open:
             self._truncate_by_name(request, node, size, attributes)
         elif file and (size is not None or file.is_new or file.dirty_since_s or node.is_deleted):
             if size is not None:

@@ -96,7 +96,8 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
         connection = _mount(config, start)
     is_handed_over = False
     try:
-        _repeat("key", file_system.check_key)
+        _repeat("key", file_system.follower.check_key)
+        _repeat("changes", file_system.follower.follow_changes)
         session, names_max = connection.session, mount.budget.names_max
         _repeat("eviction", lambda: evict_inodes(mount.tree, session, names_max))
         gc.freeze()

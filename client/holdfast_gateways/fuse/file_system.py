@@ -11,9 +11,10 @@ from typing import Any
 
 import structlog
 
-from holdfast.errors import HoldfastError, PermissionDenied, Unauthenticated, Unavailable
+from holdfast.errors import HoldfastError, Unavailable
 from holdfast_gateways.fuse.attributes import Attributes
 from holdfast_gateways.fuse.files import Files
+from holdfast_gateways.fuse.follower import Follower
 from holdfast_gateways.fuse.handover.inodes import restore_tree, save_tree
 from holdfast_gateways.fuse.listings import Listings
 from holdfast_gateways.fuse.locks import Locks
@@ -32,7 +33,6 @@ _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
 """The errors that are logged, because the errno alone does not explain them to the user."""
 _BEFORE_WRITES = b"security.capability"
 """The kernel asks for this attribute before the first write to a file."""
-_KEY_CHECK_S = 2.0
 _WITH_ENTRY = ("lookup", "mknod", "mkdir", "symlink", "link")
 _READING = ("lookup", "getattr", "read", "readlink", "opendir", "readdirplus", "statfs", "flush")
 
@@ -49,7 +49,6 @@ class FileSystem:
         self, mount: MountedVolume, lock_lease_s: float, metrics: GatewayMetrics | None
     ) -> None:
         self._metrics = metrics
-        self._key_checked_at_s = -inf
         self._mount = mount
         self._tree = mount.tree
         self._requests = Requests(mount.tree, mount.posix.count_calls)
@@ -58,6 +57,7 @@ class FileSystem:
         attributes = Attributes(mount, files)
         names = Names(mount, files, attributes)
         self._listings = Listings(mount, attributes)
+        self.follower = Follower(mount, files, self._listings.open_nodes)
         parts = (names, attributes, self._listings, files, self._locks, self)
         self._handlers: dict[str, Callable[..., object]] = {
             name: getattr(part, name) for part in parts for name in part.OPERATIONS.split()
@@ -105,32 +105,6 @@ class FileSystem:
         self._mount.kernel.repeat_expiries()
         for request_id in self._requests.abandon_slow(self._is_needless):
             self._locks.interrupt(request_id)
-
-    def check_key(self) -> None:
-        """Makes reads of open files fail while the cluster refuses the mount's key. It may be slow.
-
-        Without this check, data nodes and the page cache would keep serving those reads. While the
-        mount holds a subtree lease, the key is known to be valid and the cluster is not asked.
-        """
-        mount, files = self._mount, self._files
-        is_due = monotonic() - self._key_checked_at_s > _KEY_CHECK_S
-        if not is_due or not files.open_nodes():
-            return
-        if mount.posix.quiet_since_s() < inf:
-            files.is_denied = False
-            return
-        self._key_checked_at_s = monotonic()
-        try:
-            mount.volume.info()
-            files.is_denied = False
-        except (PermissionDenied, Unauthenticated) as error:
-            if not files.is_denied:
-                _LOG.warning("open files can no longer be read", error=str(error))
-                files.is_denied = True
-                for node in files.open_nodes():
-                    mount.kernel.drop_pages(node)
-        except HoldfastError:
-            return
 
     def _is_needless(self, opened: Open) -> bool:
         """Returns whether this is a `flush` by a process that has not written the file.

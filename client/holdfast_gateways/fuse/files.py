@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from threading import Lock
 from time import monotonic
 
@@ -61,7 +62,6 @@ class Files:
         self._dirty_s_max = _WRITE_BACK_DIRTY_S_MAX if mount.write_back else _DIRTY_S_MAX
         mount.buffered_bytes = lambda: sum(it.growth_bytes for it in list(self._files.values()))
         mount.on_loss = self._note_loss
-        self.is_denied = False
 
     def find(self, node: Node) -> OpenFile | None:
         return self._files.get(node)
@@ -69,13 +69,28 @@ class Files:
     def open_nodes(self) -> list[Node]:
         return list(self._files)
 
+    def open_files(self) -> list[OpenFile]:
+        return list(self._files.values())
+
+    def refresh(self, file: OpenFile) -> None:
+        """Refreshes a file for a caller without a handle, so it may be closed meanwhile. The
+        kernel is not notified."""
+        file.refresh(is_replying=True)
+        if self._files.get(file.node) is not file:
+            file.close()
+
+    def is_writer(self, number: int) -> bool:
+        return self._handles[number].is_writer
+
     def _note_loss(self, inode: int, number: int) -> None:
         if (node := self._mount.tree.find(inode)) and (file := self._files.get(node)):
             file.errno, file.failures = number, file.failures + 1
 
     # ------------------------------------------------------------------------ opening
 
-    def open(self, _: FuseRequest, node: Node, flags: int, clears_set_ids: bool) -> tuple[int, int]:
+    def open(
+        self, request: FuseRequest, node: Node, flags: int, clears_set_ids: bool
+    ) -> tuple[int, int]:
         """Opens a file. Without a subtree lease it asks the cluster (close-to-open consistency)."""
         mount, since_s = self._mount, monotonic()
         pinned: PinnedFile[FileStat] | None
@@ -94,6 +109,8 @@ class Files:
             # Check now, because the cluster would refuse the write only when the file is closed.
             raise failure(errno.EACCES)
         opened = self.add_handle(node, pinned, since_s, flags)
+        if is_writer:
+            self._files[node].opener = request.pid
         if clears_set_ids:
             self._files[node].clear_set_ids()
         return opened
@@ -138,8 +155,7 @@ class Files:
     ) -> memoryview | bytes | bytearray:
         """Returns data. Direct reads refresh the size first, because the kernel does not."""
         handle = self._handle(number)
-        if self.is_denied:
-            raise failure(errno.EACCES)
+        self._mount.key.verify_if_denied()
         if handle.is_direct and not self._mount.is_recent(handle.file.node):
             handle.file.refresh()
         return handle.file.read(offset, length)
@@ -161,7 +177,8 @@ class Files:
         file = handle.file
         is_append = bool(flags & os.O_APPEND) and not is_from_page_cache
         growth = len(data) if is_append else max(len(data), offset + len(data) - file.size)
-        self._grow(file, growth, lambda: file.write(offset, data, is_append=is_append))
+        write = partial(file.write, offset, data, is_append=is_append, is_mapped=is_from_page_cache)
+        self._grow(file, growth, write)
         node.kernel_size = max(node.kernel_size, offset + len(data))
         if clears_set_ids:
             file.clear_set_ids()
@@ -249,7 +266,7 @@ class Files:
         """
         handle = self._handle(number)
         if handle.is_writer:
-            handle.file.is_new = False
+            handle.file.is_new, handle.file.opener = False, None
             self.commit(number)
 
     def commit(self, number: int) -> None:
@@ -276,7 +293,7 @@ class Files:
         handle = self._handles.pop(number)
         file, node = handle.file, handle.file.node
         if handle.is_writer:
-            file.is_new = False
+            file.is_new, file.opener = False, None
             file.commit()
         with self._lock:
             self._mount.tree.count_handle(node, -1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import itertools
+import stat
 from bisect import bisect_right
 from dataclasses import dataclass, field
 from math import inf
@@ -24,6 +25,9 @@ _DOTS = 2
 """The offset in a listing that comes after the entries "." and ".."."""
 _EMPTY_NAMES = 3
 """An empty `_Offsets` takes as much memory as the offsets of this many names."""
+_UNREACHABLE = FileStat("", 2**52 - 1, stat.S_IFREG, 1, 0, 0, 0, 0, 0, 0, 0, "", "", {})
+"""Is listed for an entry that cannot be shown. Its lookup fails, so a program that copies or
+deletes the tree reports the entry, and still handles all others."""
 
 
 @dataclass(slots=True)
@@ -96,6 +100,9 @@ class Listings:
         self._numbers = itertools.count(1)
         mount.on_lease_end = self._drop_cached
 
+    def open_nodes(self) -> list[Node]:
+        return list(self._open)
+
     def save(self, state: pb.MountState) -> None:
         saved = {
             node: state.directories.add(node=node.number, first_offset=it.first, names=it.names)
@@ -157,6 +164,7 @@ class Listings:
     ) -> list[tuple[bytes, int, EntryReply]]:
         """Returns entries with their attributes, each of which counts as a lookup."""
         tree, handle, found = self._mount.tree, self._handles[number], []
+        self._mount.key.verify_if_denied()
         if not offset:
             handle.page = None
         if (after := handle.offsets.name_at(offset)) is None:
@@ -169,16 +177,16 @@ class Listings:
         added = []
         with tree.lock:
             for name, entry in page.entries[first : first + capacity // DIRECTORY_ENTRY_BYTES]:
-                text = name.removesuffix("/")
+                text = _unreachable_name(name) if entry is _UNREACHABLE else name.removesuffix("/")
                 capacity -= _entry_bytes(raw := text.encode())
                 if capacity < 0:
                     break
                 node = tree.reference(entry, page.since_s, (directory, text))
                 added.append((raw, handle.offsets.of(name), node))
         name_s = self._mount.name_s(directory, page.since_s) if added else 0.0
-        found += [
-            (raw, at, self._attributes.reply_to_read(node, name_s)) for raw, at, node in added
-        ]
+        for raw, at, node in added:
+            is_real = node.entry.inode != _UNREACHABLE.inode
+            found.append((raw, at, self._attributes.reply_to_read(node, name_s * is_real)))
         if not found and handle.is_cached and not self._is_stable():
             self._mount.kernel.drop_pages(directory)
         return found
@@ -204,14 +212,14 @@ class Listings:
             )
             named = [(_last_component(entry.path), entry) for entry in page]
             files = {name for name, entry in named if not entry.is_dir}
-            entries = [
-                (name, entry)
-                for name, entry in named
-                if is_showable(name.removesuffix("/"))
-                and not (
+
+            def shown(name: str, entry: FileStat) -> FileStat:
+                is_hidden = not is_showable(name.removesuffix("/")) or (
                     entry.is_dir and self._is_shadowed(entry, name[:-1] > after, name[:-1] in files)
                 )
-            ]
+                return _UNREACHABLE if is_hidden else entry
+
+            entries = [(name, shown(name, entry)) for name, entry in named]
             until = None if following is None else _last_component(following.decode())
             return _Page(after, until, entries, since_s)
 
@@ -230,6 +238,10 @@ class Listings:
             return not self._mount.posix.stat(FileRef(directory.path[:-1])).is_dir
         except NotFound:
             return False
+
+
+def _unreachable_name(name: str) -> str:
+    return name[:50].replace("/", "%2F") + protocol.UNREACHABLE
 
 
 def _last_component(path: str) -> str:

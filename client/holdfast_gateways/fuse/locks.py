@@ -30,6 +30,14 @@ _WAITERS_MAX = 1024
 _MUTEXES = 256
 _PAUSED_S = 60.0
 _BACKOFF = Backoff(0.005, 0.25)
+_SHARED_MEMORY = ("-shm", "lock.mdb", ".mdb-lock")
+"""The ends of the names of files that SQLite and LMDB map as shared memory. FUSE does not report
+memory maps, so only the name tells."""
+_GUARD = FileLock("exclusive", 0, _END, _END + 2)
+_READ_GUARD = FileLock("shared", 0, _END, _END + 1)
+_GUARD_KEY = (0, False)
+"""A mount holds a guard on a shared-memory file for as long as its programs hold any lock on it.
+Mounts do not share pages, so the guard keeps the programs of other mounts out."""
 Answer = Callable[[FuseRequest, str, Callable[[], object]], None]
 """Answers a request for the named operation with the outcome of a function."""
 
@@ -81,6 +89,8 @@ class Locks:
         self._held: dict[Node, _Holdings] = {}
         self._waiters: dict[int, _Waiter] = {}
         self._is_paused = False
+        self._refused = 0
+        """The inode whose guard was last refused. SQLite retries, and is logged only once."""
         mount.resets.on_retired = self._retire
 
     # ------------------------------------------------------------------------ requests
@@ -229,10 +239,14 @@ class Locks:
                 waiter.wake.wait(_PAUSED_S)
                 continue
             with self._mutex(node, wanted):
-                session, conflict, entry = self._ask(node, wanted, test_only=False)
-                if conflict is None:
-                    is_first = self._record(file, session, wanted, waiter.handle)
-                    break
+                is_first = _is_shared_memory(node) and self._take_guard(file, waiter)
+                try:
+                    session, conflict, entry = self._ask(node, wanted, test_only=False)
+                    if conflict is None:
+                        is_first |= self._record(file, session, wanted, waiter.handle)
+                        break
+                finally:
+                    self._settle_guard(file)
             if not waiter.waits:
                 raise failure(errno.EAGAIN)
             # Like Linux, release the old `flock` before waiting. Otherwise two owners that both
@@ -247,13 +261,44 @@ class Locks:
             raise
         self._wake(node)  # A downgrade may let other waiters proceed.
 
+    def _take_guard(self, file: OpenFile, waiter: _Waiter) -> bool:
+        """Takes a shared-memory file's guard. Returns whether the mount had no lock on the file."""
+        guard = _GUARD if self._files.is_writer(waiter.handle) else _READ_GUARD
+        holdings = self._held.get(file.node)
+        if holdings and any(end >= guard.end for _, end in holdings.ranges.get(_GUARD_KEY, ())):
+            return False
+        session, conflict, _ = self._ask(file.node, guard, test_only=False)
+        if conflict is None:
+            return self._record(file, session, guard, 0)
+        if self._refused != file.node.number:
+            self._refused = file.node.number
+            _LOG.warning(
+                "a database with shared memory is in use in another mount: use it from one mount "
+                "at a time, or give SQLite `PRAGMA journal_mode=DELETE`",
+                path=file.node.entry.path,
+            )
+        raise failure(errno.ENOLCK if waiter.waits else errno.EAGAIN)
+
+    def _settle_guard(self, file: OpenFile) -> None:
+        """Extends a guard to SQLite's log, and releases it once it is the file's only lock."""
+        holdings = self._held.get(file.node)
+        if holdings is None or _GUARD_KEY not in holdings.ranges:
+            return
+        if is_last := len(holdings.ranges) == 1:
+            self._files.commit_all()  # SQLite closes its log only after the shared memory.
+            self._release(file, holdings, _GUARD)
+        directory, text = file.node.last_name or (file.node, "")
+        log = self._mount.tree.child((directory, text.removesuffix("-shm") + "-wal"))
+        if log is not None and log not in self._held and (opened := self._files.find(log)):
+            opened.fence = None if is_last else holdings.session
+
     def _mutex(self, node: Node, lock: FileLock) -> Lock:
         """Returns the mutex that keeps an owner's lock changes in order, here and in the cluster.
 
         Changes overlap when threads share an owner, and when the kernel reuses the owner id of an
-        open file description whose release is still in progress.
+        open file description whose release is still in progress. All owners share a guard.
         """
-        return self._mutexes[hash((node, lock.owner)) % _MUTEXES]
+        return self._mutexes[hash((node, 0 if _is_shared_memory(node) else lock.owner)) % _MUTEXES]
 
     def _record(self, file: OpenFile, session: LockSession, lock: FileLock, handle: int) -> bool:
         """Records a granted lock. Returns whether the mount had no other lock on the file."""
@@ -334,6 +379,7 @@ class Locks:
             holdings = self._held.get(node)
             if holdings and key in holdings.handles and handle in (None, holdings.handles[key]):
                 self._release(file, holdings, released)
+                self._settle_guard(file)
         self._wake(node)
 
     def _release(self, file: OpenFile, holdings: _Holdings, released: FileLock) -> None:
@@ -361,7 +407,7 @@ class Locks:
         if (holdings := self._held.get(node)) is not None:
             holdings.is_returned = True
             for owner, is_flock in list(holdings.ranges):
-                self._return(node, holdings, FileLock("shared", owner, 0, _END, is_flock))
+                self._return(node, holdings, FileLock("shared", owner, is_flock=is_flock))
 
     def _wake(self, node: Node) -> None:
         for waiter in list(self._waiters.values()):
@@ -391,6 +437,10 @@ def _saved_waiter(waiter: _Waiter) -> pb.Waiter:
         is_flock=wanted.is_flock,
         waits=waiter.waits,
     )
+
+
+def _is_shared_memory(node: Node) -> bool:
+    return node.entry.path.endswith(_SHARED_MEMORY)
 
 
 def _mode(kind: int) -> Literal["shared", "exclusive"]:

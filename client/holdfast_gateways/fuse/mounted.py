@@ -13,6 +13,7 @@ from holdfast.errors import HoldfastError
 from holdfast_gateways.fuse.calls import Calls
 from holdfast_gateways.fuse.headroom import Headroom
 from holdfast_gateways.fuse.kernel_cache import LASTING_S, KernelCache
+from holdfast_gateways.fuse.key_check import KeyCheck
 from holdfast_gateways.fuse.losses import Losses
 from holdfast_gateways.fuse.memory import Budget
 from holdfast_gateways.fuse.ownership import Ownership
@@ -56,6 +57,7 @@ class MountedVolume:
             volume.posix, root.path, self, write_back=write_back, memory_bytes=budget.share_bytes
         )
         self.ownership = ownership
+        self.key = KeyCheck(volume, position)
         self.tree = Tree(root, position)
         self.kernel = KernelCache(self.tree, self.posix)
         self.blocks = ReadCache(budget.share_bytes)
@@ -110,6 +112,8 @@ class MountedVolume:
         """Invalidates the cached attributes of the given nodes, unless a lease covers them."""
         for node in nodes:
             if not self.is_exact(node):
+                if node.read_at_s > -inf:
+                    node.asked_at_s = max(node.asked_at_s, monotonic())
                 node.read_at_s = -inf
                 self.kernel.drop_attributes(node)
 

@@ -54,6 +54,8 @@ class Names:
     def lookup(self, request: FuseRequest, directory: Node, raw: bytes) -> EntryReply:
         """Looks a name up. The kernel may cache the result only under a subtree lease."""
         mount, name, since_s = self._mount, (directory, _existing_name(raw)), monotonic()
+        if name[1].endswith(protocol.UNREACHABLE):
+            raise failure(errno.EINVAL)
         if mount.posix.lacks(directory.entry.inode, name[1]) and not directory.is_retired:
             return self._absent(name, since_s)
         try:

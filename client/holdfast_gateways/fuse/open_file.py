@@ -14,7 +14,7 @@ from typing import Any
 import structlog
 
 from holdfast import EntryRef, FileStat, FileWrite, LockSession, PinnedFile
-from holdfast.errors import Expired, HoldfastError, NotFound
+from holdfast.errors import ConditionFailed, Expired, HoldfastError, NotFound
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.overlay import Changes
@@ -30,6 +30,10 @@ _STAGED_BYTES_MIN = 1 << 20
 _UPLOADS_MAX = 20
 """How often one commit may upload its data. It uploads again if the data's slice lease has expired,
 for example during an outage."""
+_MAP_CONFLICT = (
+    "another client changed the file while it was written through a memory map here: take turns "
+    "under a lock and call msync before unlocking, or write with pwrite"
+)
 
 
 class OpenFile:
@@ -53,6 +57,10 @@ class OpenFile:
         self.is_new = False
         """Whether this mount created the file, and no writer has closed it yet. Changes to its
         attributes then wait for the next commit."""
+        self.opener: int | None = None
+        """The thread that last opened the file for writing, until a writer closes it."""
+        self._overtaken_at = node.generation
+        """The generation that began with the last known change by another client."""
         self.failures = 0
         self.errno = 0
         self.direct_handles = 0
@@ -165,16 +173,23 @@ class OpenFile:
         """The time of the oldest change that no commit has taken yet."""
         return self._pending.began_at_s or None
 
+    @property
+    def has_overtaken_pages(self) -> bool:
+        """Whether the kernel may have pages that lack another client's change."""
+        return self.node.cached_generation < self._overtaken_at
+
     def writers(self) -> set[int]:
         with self._lock:
             return {thread for changes in self._layers() for thread in changes.writers}
 
-    def write(self, offset: int, data: bytes, *, is_append: bool) -> None:
+    def write(self, offset: int, data: bytes, *, is_append: bool, is_mapped: bool) -> None:
         self._lock_for_change(is_append=is_append)
         try:
             start = self.size if is_append else offset
             _check_size(start + len(data))
             self._change(is_append=is_append).overlay.write(start, data)
+            if is_mapped and self._pending.mapped_generation is None:
+                self._pending.mapped_generation = self.node.cached_generation
         finally:
             self._lock.release()
         if start != offset:  # The kernel has cached the data at an outdated end of the file.
@@ -291,7 +306,9 @@ class OpenFile:
         node, before, etag = self.node, self.node.entry, self.node.etag
         self._mount.tree.record(node, entry, since_s, is_written=is_written)
         is_foreign = etag != (entry.previous_etag if is_written else entry.etag)
-        node.generation += is_foreign
+        if is_foreign:
+            node.generation += 1
+            self._overtaken_at = node.generation
         node.etag = entry.etag
         return bool(etag or entry != before) if is_foreign else entry != before and not is_written
 
@@ -409,6 +426,10 @@ class OpenFile:
                 node.check_version()
                 self._sending = None
             return
+        # A memory map writes whole pages, which would undo others' changes to their other bytes.
+        mapped = changes.mapped_generation
+        if mapped is not None and mapped < self._overtaken_at:
+            raise ConditionFailed(_MAP_CONFLICT)
         writes, is_applied = self._writes(changes, staged), False
 
         def update(file: EntryRef) -> PinnedFile[FileStat]:
@@ -422,9 +443,12 @@ class OpenFile:
                     kept_bytes=overlay.cut,
                     size_min=0 if changes.is_append else overlay.end,
                     session=self.fence,
+                    if_match=None if mapped is None else node.etag,
                     ctime_ns=changes.ctime_ns,
                     **changes.attributes,
                 )
+            except ConditionFailed:
+                raise ConditionFailed(_MAP_CONFLICT) from None
             except NotFound as error:
                 is_applied = "applied" in error.details
                 raise

@@ -138,6 +138,8 @@ class Changes:
     ctime_ns: int = 0
     """The time of the latest change, or 0 while there are no changes."""
     began_at_s: float = 0.0
+    mapped_generation: int | None = None
+    """If pages of a memory map were written: the oldest `Node.generation` that they may be from."""
     writers: set[int] = field(default_factory=set)
 
     def applied_to(self, entry: FileStat) -> FileStat:

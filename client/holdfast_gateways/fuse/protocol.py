@@ -11,10 +11,11 @@ from holdfast_kvstore.reasons import Reason
 
 ROOT = 1
 NAME_BYTES_MAX = 255
+UNREACHABLE = ".holdfast-unreachable"
+"""The suffix of the name under which a listing has an entry that the mount cannot show."""
 
 CAPABILITIES = (
     1 << 1  # POSIX_LOCKS
-    | 1 << 3  # ATOMIC_O_TRUNC
     | 1 << 10  # FLOCK_LOCKS
     | 1 << 13  # DO_READDIRPLUS
     | 1 << 15  # ASYNC_DIO
@@ -22,7 +23,8 @@ CAPABILITIES = (
     | 1 << 28  # HANDLE_KILLPRIV_V2, which saves a request before most writes
     | 1 << 36  # DIRECT_IO_ALLOW_MMAP
 )
-"""WRITEBACK_CACHE is left out, because with it the kernel ignores sizes that others have set."""
+"""WRITEBACK_CACHE is left out, because with it the kernel ignores sizes that others have set. So is
+ATOMIC_O_TRUNC, with which an open truncates before the kernel has checked that it may."""
 FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_CACHE_DIR = 1, 1 << 1, 1 << 3
 RENAME_NOREPLACE = 1
 FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE = 1, 2, 16
@@ -99,4 +101,5 @@ def name_of(raw: bytes) -> str:
 
 def is_showable(name: str) -> bool:
     """Returns whether a component of an S3 key can be the name of a directory entry."""
-    return name not in ("", ".", "..") and "\0" not in name and len(name.encode()) <= NAME_BYTES_MAX
+    is_valid = "\0" not in name and len(name.encode()) <= NAME_BYTES_MAX
+    return is_valid and name not in ("", ".", "..") and not name.endswith(UNREACHABLE)

@@ -53,6 +53,8 @@ class Node:
     """The file size that the kernel assumes, from the last reply it accepted and later writes."""
     resized: tuple[int, float] = (0, -inf)
     """The thread and time of the last getattr that returned a size set by another client."""
+    asked_at_s: float = -inf
+    """When the kernel last asked for the attributes, or was told to. Infinite while it asks."""
     is_lasting: bool = False
     """Whether the kernel may keep the attributes for as long as it keeps the name."""
     is_retired: bool = False

@@ -162,6 +162,28 @@ def test_a_revoked_key_stops_the_reads_of_open_files(flash_cluster, client, volu
             assert errno_of(os.pread, file.fileno(), 10, offset) == errno.EACCES
 
 
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_revoked_key_ends_the_access_to_a_snapshot(
+    flash_cluster, client, volume, tmp_path, is_open
+):
+    volume.put("d/f", b"secret")
+    volume.snapshot("monday")
+    key = client.keys.create(volumes=[volume.name])
+    with (
+        Mount(flash_cluster, f"{volume.name}@monday", tmp_path / "m", key=key.token) as root,
+        contextlib.ExitStack() as stack,
+    ):
+        calls = [(os.listdir, root), (os.listdir, root / "d"), (os.stat, root / "d/f")]
+        if is_open:
+            stack.callback(os.close, directory := os.open(root / "d", os.O_RDONLY))
+            stack.callback(os.close, file := os.open(root / "d/f", os.O_RDONLY))
+            calls = [(os.listdir, directory), (os.pread, file, 6, 0), (os.fstat, file)]
+        assert [errno_of(*it) for it in calls * 2] == [0] * 6
+        client.keys.revoke(key.id)
+        refused = [errno.EACCES] * 3
+        wait_for("the refusals", lambda: [errno_of(*it) for it in calls] == refused, WAIT_S)
+
+
 def bytes_sent(cluster):
     """Counts what the cluster's data nodes have sent, once their reports have settled."""
     counts = []

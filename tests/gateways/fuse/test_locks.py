@@ -7,16 +7,18 @@ import errno
 import fcntl
 import os
 import signal
+import sqlite3
 import struct
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import cycle
 
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.fuse.mounts import WAIT_S, errno_of, is_in_kernel, python
+from tests.support.fuse.mounts import WAIT_S, Mount, errno_of, is_in_kernel, python
+from tests.support.rounds import rounds
 
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
 WAITER = """
@@ -120,3 +122,63 @@ def test_a_file_can_be_locked_after_it_was_unlinked(shared, files):
         fcntl.flock(file, TRY)
         fcntl.flock(file, fcntl.LOCK_UN)
     assert not os.listdir(shared.b)
+
+
+def test_an_unlinked_file_can_be_locked_under_a_delegation(flash_cluster, volume, tmp_path):
+    with Mount(flash_cluster, volume.name, tmp_path / "m", "--write-back") as root:
+        with (root / "f").open("wb") as file:
+            (root / "f").unlink()
+            fcntl.flock(file, TRY)
+
+
+@pytest.mark.parametrize("name", ["db-shm", "lock.mdb"])
+def test_shared_memory_is_locked_by_one_mount_at_a_time(shared, name):
+    with (shared.a / name).open("w+b") as first, (shared.b / name).open("r+b") as second:
+        fcntl.lockf(first, fcntl.LOCK_SH, 1, 128)
+        assert errno_of(fcntl.lockf, second, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, 5) == errno.EAGAIN
+        assert errno_of(fcntl.lockf, second, fcntl.LOCK_SH, 1, 5) == errno.ENOLCK
+        with (shared.b / name).open("rb") as reader:
+            assert errno_of(fcntl.lockf, reader, fcntl.LOCK_SH) == errno.ENOLCK
+        fcntl.lockf(first, fcntl.LOCK_UN)
+        fcntl.lockf(second, TRY)
+
+
+INSERTER = """
+import sqlite3, sys
+input()
+for number in range(int(sys.argv[2])):
+    database = sqlite3.connect(sys.argv[1], isolation_level=None, timeout=60)
+    try:
+        database.execute("PRAGMA synchronous=NORMAL")
+        database.execute("INSERT INTO orders VALUES (?)", (f"{sys.argv[3]}{number}",))
+        print(f"{sys.argv[3]}{number}")
+    except sqlite3.OperationalError as error:
+        assert "lock" in str(error), error.sqlite_errorname
+    database.close()
+"""
+
+
+def test_sqlite_in_wal_mode_keeps_every_row_that_two_mounts_commit(shared):
+    with closing(sqlite3.connect(shared.a / "db")) as database:
+        database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE orders (name TEXT)")
+    count = str(rounds(5, 40))
+    with (
+        python(INSERTER, shared.a / "db", count, "a") as first,
+        python(INSERTER, shared.b / "db", count, "b") as second,
+    ):
+        for writer in (first, second):
+            print(file=writer.stdin, flush=True)
+        committed = first.stdout.read().split() + second.stdout.read().split()
+        assert (first.wait(WAIT_S), second.wait(WAIT_S)) == (0, 0)
+    with closing(sqlite3.connect(shared.b / "db")) as database:
+        stored = [name for (name,) in database.execute("SELECT name FROM orders")]
+    assert committed and sorted(stored) == sorted(committed)
+
+
+@pytest.mark.full
+def test_sqlite_in_wal_mode_is_refused_while_another_mount_has_it_open(durable):
+    with closing(sqlite3.connect(durable.a / "db")) as first:
+        first.executescript("PRAGMA journal_mode=WAL; CREATE TABLE orders (name TEXT)")
+        with closing(sqlite3.connect(durable.b / "db")) as second:
+            with pytest.raises(sqlite3.OperationalError, match="lock"):
+                second.execute("SELECT * FROM orders")

@@ -7,10 +7,12 @@ import errno
 import mmap
 import os
 import random
+import shutil
 import socket
 import stat
 import subprocess
 import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -197,3 +199,17 @@ def test_a_listing_skips_nothing_while_its_entries_are_deleted(shared):
                 shared.volume.batch.delete(f"{shared.prefix}{n:04}" for n in range(2, 20))
     assert [name for name in seen if name != "0902"] == sorted(names - {"0902"})
     assert not (shared.a / "0902").exists()
+
+
+def test_a_refused_truncation_leaves_a_running_program_whole(folder):
+    path = Path(shutil.copy(shutil.which("sleep"), folder))
+    content = path.read_bytes()
+    with subprocess.Popen([path, "600"]) as program:
+        try:
+            assert errno_of(os.open, path, os.O_RDONLY | os.O_TRUNC) == errno.ETXTBSY
+        finally:
+            program.kill()
+    is_whole = path.read_bytes() == content
+    assert is_whole
+    os.close(os.open(path, os.O_RDONLY | os.O_TRUNC))
+    assert path.read_bytes() == b""

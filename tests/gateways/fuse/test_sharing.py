@@ -6,7 +6,9 @@
 import contextlib
 import errno
 import fcntl
+import mmap
 import os
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -261,6 +263,43 @@ def test_writes_of_two_mounts_to_different_ranges_are_merged(shared):
     assert (shared.a / "f").read_bytes() == (shared.b / "f").read_bytes() == b"a..b"
 
 
+def test_an_open_file_and_its_map_follow_a_change_within_the_file(shared):
+    (shared.a / "f").write_bytes(b"0" * 10_000)
+    with (
+        (shared.a / "f").open("rb", 0) as file,
+        mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped,
+    ):
+        for old, new in (b"01", b"12"):
+            assert os.pread(file.fileno(), 1, 0)[0] == mapped[5000] == old
+            shared.volume.write(shared.prefix + "f", 0, bytes([new]) * 10_000)
+            wait_for("the new bytes", lambda new=new: mapped[5000] == new, WAIT_S)
+        assert os.pread(file.fileno(), 1, 0) == b"2"
+
+
+def test_a_memory_map_does_not_undo_the_write_of_another_mount(shared):
+    (shared.a / "f").write_bytes(b"....")
+    descriptor = os.open(shared.a / "f", os.O_RDWR)
+    try:
+        with mmap.mmap(descriptor, 0) as mapped:
+            mapped[0:1] = b"a"
+            mapped.flush()
+            mapped[1:2] = b"a"
+            with (shared.b / "f").open("r+b", 0) as other:
+                os.pwrite(other.fileno(), b"b", 3)
+            assert errno_of(mapped.flush) == errno.EIO
+    finally:
+        errno_of(os.close, descriptor)
+    assert shared.volume.get(shared.prefix + "f") == b"a..b"
+
+
+def test_an_open_with_truncation_shows_others_no_empty_file(shared):
+    (shared.a / "f").write_bytes(b"old")
+    position = shared.volume.info().position
+    (shared.a / "f").write_bytes(b"new")
+    assert (shared.b / "f").read_bytes() == b"new"
+    assert 0 not in [it.size for it in shared.volume.changes(position) if it.kind == "write"]
+
+
 def test_a_file_deleted_elsewhere_stays_readable_but_close_reports_lost_writes(shared):
     (shared.a / "f").write_bytes(b"x" * 5000)
     descriptor = os.open(shared.b / "f", os.O_RDWR)
@@ -279,12 +318,16 @@ def test_a_directory_of_objects_stays_when_the_mount_empties_it(shared):
     (shared.a / "d").rmdir()
 
 
-def test_keys_that_cannot_be_names_are_hidden_and_never_deleted(shared):
+def test_keys_that_cannot_be_names_fail_a_copy_and_are_never_deleted(shared, tmp_path):
     for key in ("a", "a/b", "d//f", "d/" + "x" * 256):
         shared.volume.put(shared.prefix + key, key.encode())
-    assert sorted(os.listdir(shared.a)) == ["a", "d"]
+    assert sorted(os.listdir(shared.a)) == ["a", "a%2F.holdfast-unreachable", "d"]
     assert (shared.a / "a").read_bytes() == (shared.b / "a").read_bytes() == b"a"
-    assert os.listdir(shared.a / "d") == []
+    assert [errno_of(it.stat) for it in (shared.a / "d").iterdir()] == [errno.EINVAL] * 2
+    command = ["cp", "-a", shared.a, tmp_path / "copy"]
+    copied = subprocess.run(command, capture_output=True, text=True, check=False, timeout=WAIT_S)
+    assert copied.returncode and copied.stderr.count("holdfast-unreachable") == 3
+    assert (tmp_path / "copy/a").read_bytes() == b"a"
     assert errno_of((shared.a / "d").rmdir) == errno.ENOTEMPTY
     (shared.a / "a").unlink()
     assert (shared.a / "a/b").read_bytes() == b"a/b"

@@ -56,7 +56,10 @@ class CachedReads:
 
     def cached_stat(self, file: AnyFile) -> FileStat | None:
         """Like `stat`, but returns None unless the cache can answer under a subtree lease."""
-        node, is_trusted, _ = self._find(file)
+        try:
+            node, is_trusted, _ = self._find(file)
+        except NotFound:  # The cluster can still lock a file that is deleted.
+            return None
         return stat_at(node.path.decode(), node.number, node.inode) if node and is_trusted else None
 
     def open(self, file: AnyFile | AnyName) -> PinnedFile[FileStat]:

@@ -191,6 +191,7 @@ class Posix:
         size: int | None = None,
         size_min: int = 0,
         session: LockSession | None = None,
+        if_match: str | None = None,
         ctime_ns: int = 0,
         **attributes: Unpack[Attributes],
     ) -> PinnedFile[FileStat]:
@@ -203,6 +204,7 @@ class Posix:
             size: Afterwards cuts or extends the file to this size.
             size_min: Afterwards extends a smaller file to this size.
             session: Refuses the update if this session has lost its locks.
+            if_match: Raises ConditionFailed unless the file has this ETag.
             ctime_ns: When the change was made, if that was before this call. By default, and below
                 feature level 10, the file gets the cluster's time.
             attributes: Are set last. By default, `mtime_ns` is the cluster's time.
@@ -211,7 +213,7 @@ class Posix:
             NotFound: If `details["applied"]` is set, the update succeeded, but the file was moved
                 before it could be opened.
         """
-        operation = self._operation(_Kind.UPDATE, file, attributes)
+        operation = configured(self._operation(_Kind.UPDATE, file, attributes), if_match=if_match)
         if kept_bytes is not None:
             operation.kept_bytes = checked_offset("kept_bytes", kept_bytes)
         if size is not None:
