@@ -71,6 +71,7 @@ class WatchedSession(Protocol):
     def renew_space(self, binding: SpaceBinding) -> float: ...
     def install_map(self, reply: pb.MapReply) -> None: ...
     def fail(self, error: HoldfastError) -> None: ...
+    def suspend(self, error: HoldfastError) -> None: ...
 
 
 @dataclass(slots=True)
@@ -131,6 +132,10 @@ class MapWatch:
         self._stale_epoch: int | None = None
         self._map_refreshes = _Throttle(_MAP_REFRESHES)
         self._ticket_refreshes = _Throttle(_TICKET_REFRESHES)
+        self._is_suspended = False
+        """A suspended tenant's client retries only the watch, whose refusal is not audited."""
+        self._has_failed = False
+        """Whether the key has ended for good. Each further call would leave an audit record."""
         self._stopping = False
         self._abandoned = False
         self._thread = Thread(target=self._run, name="holdfast-map", daemon=True)
@@ -168,7 +173,7 @@ class MapWatch:
             self._interrupt()
 
     def has_lapsed(self) -> bool:
-        """Returns whether a ticket is expired now, or was within the last `_SETTLE_S` seconds."""
+        """Returns whether a ticket is out of force, or was within the last `_SETTLE_S` seconds."""
         now_s = _now_s()
         with self._changed:
             is_recent = now_s < self._lapse_ended_s + _SETTLE_S
@@ -195,11 +200,13 @@ class MapWatch:
         if is_granted:
             self.renew_tickets()
 
-    def renew_tickets(self) -> None:
+    def renew_tickets(self, *, have_ended: bool = False) -> None:
+        """Renews every ticket now. `have_ended` says that data nodes refuse the present ones."""
         now_s = _now_s()
         with self._changed:
             for renewal in self._renewals:
                 renewal.due_s = now_s
+                renewal.end_s = now_s if have_ended else renewal.end_s
         self._interrupt()
 
     def _interrupt(self) -> None:
@@ -213,6 +220,8 @@ class MapWatch:
     def _run(self) -> None:
         try:
             self._follow_until_stopped()
+            with self._changed:
+                self._changed.wait_for(lambda: self._stopping)
             if self._abandoned:
                 self._close_all()
         finally:
@@ -232,13 +241,16 @@ class MapWatch:
                 # Check here too, because a call that fails over to a replica does not notice that a
                 # node has refused the connection.
                 self._limit_warning.check()
-                self._renew_due()
+                if not self._is_suspended:
+                    self._renew_due()
                 self._follow()
                 pauses = RETRY.pauses()
             except HoldfastError as error:
                 if not self._is_running():
                     return
                 _LOG.info("failed to watch the cluster map, will retry: %s", error)
+                if isinstance(error, Unauthenticated | PermissionDenied):
+                    self._note_refusal(error)
                 self._pause(next(pauses))
             except Exception:
                 if not self._is_running():
@@ -247,8 +259,15 @@ class MapWatch:
                 _LOG.exception("unexpected error while watching the cluster map, will retry")
                 self._pause(RETRY.longest_s)
 
+    def _note_refusal(self, error: HoldfastError) -> None:
+        """Leaves it to the next renewal to find out whether the key has ended for good."""
+        self._is_suspended = error.reason is Reason.SUSPENDED
+        if self._is_suspended and (session := self._session()) is not None:
+            session.suspend(error)
+        self.renew_tickets(have_ended=self._is_suspended)
+
     def _is_running(self) -> bool:
-        return not self._stopping
+        return not (self._stopping or self._has_failed)
 
     def _pause(self, longest_s: float) -> None:
         with self._changed:
@@ -268,6 +287,8 @@ class MapWatch:
             except HoldfastError as error:
                 if _is_final(error):
                     self._live().fail(error)
+                    self._has_failed = True
+                if isinstance(error, Unauthenticated | PermissionDenied):
                     raise
                 # The old ticket is still valid, so retry later and keep following the map.
                 _LOG.info("failed to renew a ticket, will retry: %s", error)
@@ -314,7 +335,8 @@ class MapWatch:
         known, epoch = self._live().last_map, self._native.epoch
         accepts_deltas = self._accepts_deltas and known.epoch == epoch
         request = pb.MapRequest(known_epoch=epoch, accepts_deltas=accepts_deltas)
-        life_s = min(WATCH_S_MAX * RANDOM.uniform(SPREAD, 1), max(0.05, next_s))
+        life_s = WATCH_S_MAX * RANDOM.uniform(SPREAD, 1)
+        life_s = life_s if self._is_suspended else min(life_s, max(0.05, next_s))
         watch = metadata.stream(WATCH_MAP, request, life_s)
         with self._changed:
             self._watch = watch
@@ -325,6 +347,9 @@ class MapWatch:
         try:
             for reply in watch:
                 replies += 1
+                if self._is_suspended:
+                    self._is_suspended = False
+                    self.renew_tickets()
                 if reply.map or reply.map_delta:
                     # If applying this update fails, the next watch asks for whole maps.
                     self._accepts_deltas = False

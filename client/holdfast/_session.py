@@ -8,6 +8,7 @@ import uuid
 import weakref
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from threading import Lock
 from typing import Literal
@@ -134,6 +135,8 @@ class Session:
         self.prompts = PromptCounts(self.metadata, self._metadata_s)
         self.watch = MapWatch(self, who.ticket.lifetime_ms / 1000)
         self.watch.start()
+        if isinstance(self.metadata, RoleClient):
+            self.metadata.on_key_ended = partial(self.watch.renew_tickets, have_ended=True)
         self._finalizer = weakref.finalize(self, self.watch.abandon)
         self._finalizer.atexit = False  # `_cluster` closes the sessions that remain at exit.
 
@@ -270,6 +273,12 @@ class Session:
         with self._lock:
             for binding in self._bindings.values():
                 binding.failure = binding.failure or self._failure
+
+    def suspend(self, error: HoldfastError) -> None:
+        """Makes calls on the open spaces raise `error`, until their tickets are renewed."""
+        with self._lock:
+            for binding in self._bindings.values():
+                binding.failure = binding.failure or from_wire(*to_wire(error))
 
     def _bind(self, binding: SpaceBinding, ticket: bytes) -> None:
         if isinstance(binding.failure, PermissionDenied):

@@ -31,6 +31,7 @@ class FakeNode:
     peers: dict[str, FakeNode] = field(default_factory=dict)
     block_bytes: int = 100
     ticket_keys: list[tuple[int, bytes]] = field(default_factory=list)
+    revocations: tuple[set[int], set[int]] = (set(), set())
     routes: list[tuple[int, int, set[int]]] = field(default_factory=list)
     dropped_spaces: list[int] = field(default_factory=list)
     spaces_alive: list[int] = field(default_factory=list)
@@ -46,6 +47,9 @@ class FakeNode:
 
     def set_ticket_keys(self, keys: Sequence[tuple[int, bytes]]) -> None:
         self.ticket_keys = list(keys)
+
+    def set_revocations(self, holders: Sequence[int], tenants: Sequence[int]) -> None:
+        self.revocations = set(holders), set(tenants)
 
     def set_route(self, epoch: int, group_count: int, owned: bytes) -> None:
         groups = set().union(*owned_by_place(owned, group_count))

@@ -77,10 +77,13 @@ class AccessKeys:
 
         Args:
             volumes: Names of volumes. Their snapshots are included. A name may end with "*".
-            prefixes: What paths must start with. Without `volumes`, they apply to all volumes.
+            prefixes: Folders such as "team/", or the starts of paths such as "team*". Without
+                `volumes`, they apply to all volumes.
             spaces: Names of KV spaces. A name may end with "*".
             topics: Names of topics. A name may end with "*".
-            groups: The consumer groups that it may use; by default any. A name may end with "*".
+            groups: The consumer groups that it may use. A name may end with "*". By default it may
+                use any, but can only look at them if it only reads a topic. A key that names
+                nothing else covers all topics, and no volume or space.
             actions: The permitted actions. The default is "read", "list", "write" and "delete". The
                 others are "manage", "create", "delete-current" and "audit".
             rules: Replaces the arguments above. The key permits whatever any of the rules permits.
@@ -106,6 +109,7 @@ class AccessKeys:
         *,
         actions: Iterable[str] | None = None,
         inherit_reads: bool = False,
+        reads: Iterable[str] = (),
     ) -> AccessKey:
         """Returns a short-lived key for one prefix of a volume, with its secret.
 
@@ -115,12 +119,14 @@ class AccessKeys:
 
         Args:
             volume: The name of the volume. Its snapshots are included.
-            prefix: What paths must start with.
+            prefix: A folder such as "team/", or the start of paths such as "team*".
             actions: The actions to permit; by default "read", "list", "write" and "delete".
             inherit_reads: Whether the key may also get and stat files outside the prefix, if the
                 caller may read them. It cannot list or change those files.
+            reads: Like `inherit_reads`, but only for these files, and folders with a final "/".
         """
         scope = _scope(volumes=[volume], prefixes=[prefix], actions=actions)
+        scope.read_prefixes.extend(checked_texts("reads", reads or None))
         request = ns.AccessKeyRequest(scope=scope, inherit_reads=bool(inherit_reads))
         reply = self._namespace.call(methods.DERIVE_ACCESS_KEY, request)
         return key_of(reply.key, reply.secret)
@@ -136,7 +142,7 @@ class AccessKeys:
                 return keys
 
     def revoke(self, key_id: str) -> None:
-        """Revokes a key. Metadata nodes refuse it at once, and data nodes within 60 seconds."""
+        """Revokes a key. Metadata nodes refuse it at once, and data nodes within five seconds."""
         check_lookup_name("the id of an access key", key_id)
         if key_id.startswith("hf"):  # A secret must not reach error messages or the audit log.
             raise InvalidArgument("that is a secret token: pass the key's id, which starts with HF")
@@ -173,6 +179,8 @@ def scope_of_rules(rules: Iterable[AccessRule | str]) -> ns.AccessScope:
 def key_of(info: ns.AccessKeyInfo, secret: str = "") -> AccessKey:
     """Converts the `AccessKeyInfo` of a response to an `AccessKey`."""
     scopes = list(info.scope.rules) or [info.scope]
+    for scope in scopes:
+        scope.prefixes[:] = [it if it.endswith(("/", "*")) else f"{it}*" for it in scope.prefixes]
     only = scopes[0] if len(scopes) == 1 else ns.AccessScope()
     return AccessKey(
         info.id,

@@ -252,9 +252,22 @@ class AdminClient(Closing):
         """Issues a second API key. The first stays valid until `revoke_old_keys`."""
         return self._call(methods.ROTATE_KEY, self._tenant(name))
 
-    def revoke_old_keys(self, name: str) -> pb.TenantReply:
-        """Revokes all of a tenant's API keys except the newest."""
-        return self._call(methods.REVOKE_OLD_KEYS, self._tenant(name))
+    def revoke_old_keys(self, name: str, *, created: str | None = "revoke") -> pb.TenantReply:
+        """Revokes all of a tenant's API keys except the newest.
+
+        `created` says whether to "revoke" or "keep" the access keys, roles, topics' tables and
+        triggers of earlier API keys. With None, FailedPrecondition lists them if there are any.
+        """
+        check_text("created", created or "")
+        request = self._tenant(name)
+        request.created = created or ""
+        reply = self._call(methods.REVOKE_OLD_KEYS, request)
+        if created != "keep" and not reply.HasField("created"):
+            raise FailedPrecondition(
+                "the old API keys are revoked, but the metadata nodes are too old to find what "
+                "they have created: review the tenant's access keys, roles and triggers"
+            )
+        return reply
 
     def set_tenant_limit(self, name: str, limit_bytes: int) -> pb.TenantReply:
         """Sets a tenant's quota on each data node in bytes; 0 means none."""

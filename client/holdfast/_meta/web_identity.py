@@ -6,7 +6,7 @@ import copy
 import logging
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -120,6 +120,8 @@ class RoleClient(MetadataClient):
         self._identity = identity
         self._session = os.urandom(SESSION_BYTES)
         self._renew_at_s = 0.0
+        self.on_key_ended: Callable[[], None] = lambda: None
+        """Called when the cluster has refused the key, whose tickets have then ended too."""
 
     def call(
         self, method: Method[Reply], request: Any, deadline_s: float, cancelled: Event | None = None
@@ -143,6 +145,7 @@ class RoleClient(MetadataClient):
                 if error.reason is Reason.NOT_APPLIED and hasattr(request, "sequence"):
                     # Use a new sequence number, as the cluster replays its refusal for the old one.
                     request.sequence += 1
+            self.on_key_ended()
             self._wait_for_key(end_s, _CURABLE)
         raise Unavailable(f"the keys of role {self._identity.role} keep ending before their use")
 

@@ -267,13 +267,14 @@ class Streams:
         """Returns the sorted names of the groups with committed offsets, in one topic or in any."""
         return sorted({offset.group for offset in self._offsets("", topic)})
 
-    def check_group(self, group: str) -> tuple[str, ...]:
-        """Raises PermissionDenied unless this client's key may consume as a member of the group.
+    def check_group(self, group: str, *, as_member: bool = True) -> tuple[str, ...]:
+        """Raises PermissionDenied unless this client's key may consume as a member of the group,
+        or without `as_member`, may look at it.
 
         Returns the names of the topics that the key may read. A name may end with "*".
         """
         check_group_name(group)
-        behind_all_topics = pb.TopicQuery(group=group, start_after="~")
+        behind_all_topics = pb.TopicQuery(group=group, start_after="~", as_member=as_member)
         page = self._namespace.call(methods.LIST_OFFSETS, behind_all_topics)
         return tuple(page.readable) or ("*",)  # An earlier release leaves `readable` empty.
 

@@ -180,6 +180,8 @@ class VolumeInfo:
     """Whether the import of an export is unfinished. Only `Volume.info` reports it."""
     is_encrypted: bool = False
     """Whether the cluster encrypts its data at rest. Only `Volume.info` reports it."""
+    hides_usage: bool = False
+    """Whether the key covers only some paths. Usage, quotas and `snapshots` are then 0."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -206,6 +208,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         reencoding_of(record),
         UNFINISHED_IMPORT in record.settings.properties,
         is_encrypted=record.is_encrypted,
+        hides_usage=record.hides_usage,
     )
 
 

@@ -34,7 +34,13 @@ from holdfast._volumes.values import (
     info_of,
     oldest_first,
 )
-from holdfast.errors import FailedPrecondition, InvalidArgument, NotFound, Unsupported
+from holdfast.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    Unsupported,
+)
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.limits import PAGE_MAX
@@ -225,7 +231,9 @@ class Volume(Listings):
         return Volume(self._namespace, self._change(methods.SNAPSHOT_VOLUME, self._request(name)))
 
     def snapshots(self) -> builtins.list[VolumeInfo]:
-        """Returns the volume's snapshots, oldest first."""
+        """Returns the volume's snapshots, oldest first. A key for folders cannot list them."""
+        if self._record.hides_usage:
+            raise PermissionDenied("a key that covers only some paths may not list snapshots")
         records = self._namespace.volume_records(self._record.name)
         return [info_of(record) for record in oldest_first(list(records))]
 

@@ -62,7 +62,7 @@ def remove_tenant(connection: ConnectionOptions, admin: AdminClient, name: str, 
     """Deletes a scratch tenant and its data, if it exists. Issues a key if `key` is empty."""
     with contextlib.suppress(NotFound):
         if not key:
-            admin.revoke_old_keys(name)  # Make room: a tenant has at most two keys.
+            admin.revoke_old_keys(name, created="keep")  # A tenant has at most two keys.
             key = admin.rotate_key(name).api_key
     if not key:
         return

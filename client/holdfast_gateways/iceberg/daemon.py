@@ -22,7 +22,7 @@ from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers, has_
 from holdfast_gateways.tables.corrections import require_sound_pyiceberg
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
 from holdfast_gateways.tables.topics.job import TopicTables
-from holdfast_kvstore.objects.access import split_token, token_of
+from holdfast_kvstore.objects.access import token_of
 from holdfast_kvstore.runtime.http import Response
 
 WORKER_MEMORY_BYTES = 4 << 30
@@ -99,7 +99,6 @@ class IcebergGateway(HttpGateway):
             "caller": {
                 "s3_url": self._s3_url,
                 "wants_key": delegation is None or "vended-credentials" in delegation,
-                "is_access_key": split_token(key) is not None,
                 "user_agent": exchange.headers.get("user-agent", ""),
             },
         }

@@ -16,8 +16,8 @@ from pyiceberg.typedef import Identifier
 from holdfast import Cluster
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.iceberg import messages
+from holdfast_gateways.iceberg.outside_files import outside_reads
 from holdfast_gateways.tables import TableState, Warehouse
-from holdfast_gateways.tables.properties import may_have_outside_files
 from holdfast_kvstore.objects.access import NO_SESSION_TOKEN, VIEW_TOKEN_PREFIX
 
 LEVEL_SEPARATOR = "\x1f"
@@ -40,7 +40,6 @@ class Call:
     body: bytes
     s3_url: str
     wants_key: bool
-    is_access_key: bool
     user_agent: str
 
     def parsed(self, kind: type[_Message]) -> _Message:
@@ -125,7 +124,7 @@ def _load_table(call: Call) -> Json:
 
 def _load_credentials(call: Call) -> Json:
     state = call.warehouse.state_of(call.table)
-    key = vended_key(call.cluster, call.is_access_key, state)
+    key = vended_key(call.cluster, state)
     return {"storage-credentials": [{"prefix": state.metadata.location, "config": key}]}
 
 
@@ -164,7 +163,7 @@ def _described(state: TableState) -> Json:
 def _access(call: Call, name: Identifier, state: TableState) -> Json:
     config = storage_settings(call.s3_url, state)
     if call.wants_key:
-        config |= vended_key(call.cluster, call.is_access_key, state, renewed_as=name)
+        config |= vended_key(call.cluster, state, renewed_as=name)
     return {"config": config}
 
 
@@ -216,29 +215,21 @@ def _session_token(state: TableState) -> str:
     return f"{VIEW_TOKEN_PREFIX}{name}/{','.join(origins)}"
 
 
-def vended_key(
-    cluster: Cluster, is_access_key: bool, state: TableState, renewed_as: Identifier = ()
-) -> dict[str, str]:
+def vended_key(cluster: Cluster, state: TableState, renewed_as: Identifier = ()) -> dict[str, str]:
     """Issues a key for the table's location, and returns it as FileIO properties.
 
-    If the table may have files outside its location, or the caller may add such files, the key can
-    also read whatever the caller can read in the volume. This is needed because pyiceberg uses one
-    key for all files, and does not tell the catalog which files it will read.
+    The key can also read the table's `outside_reads`, as far as the caller can.
 
     Args:
         cluster: The caller's client.
-        is_access_key: Whether the caller's key is an access key, and not the tenant's own.
         state: The table.
         renewed_as: The table's name, under which Java clients renew the key before it expires.
     """
     io = state.io
     actions = ["read", "list"] if io.volume.is_snapshot else None
-    prefix = f"{io.path_of(state.metadata.location.rstrip('/'))}/"
-    inherit_reads = may_have_outside_files(state.metadata) or (
-        actions is None
-        and (not is_access_key or prefix.startswith(io.volume.permitted_prefixes("create")))
+    key = cluster.keys.derive(
+        io.bucket, state.directory, actions=actions, reads=outside_reads(state)
     )
-    key = cluster.keys.derive(io.bucket, prefix, actions=actions, inherit_reads=inherit_reads)
     properties = {
         "s3.access-key-id": key.id,
         "s3.secret-access-key": key.secret,

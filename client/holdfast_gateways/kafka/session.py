@@ -40,7 +40,7 @@ _FLUSH_BYTES = 8 << 20
 _FLUSH_ITEMS = 512
 _THROTTLE_MS = 250
 _ITEMS_S_MAX = 20.0
-_RECHECK_S = 5.0
+_RECHECK_S = 3.0
 """How long a key's permission to use a group is cached. A revoked key can therefore send heartbeats
 for this long."""
 
@@ -147,19 +147,21 @@ class Session:
         self.is_ending = False
         self.scope: Scope = ()
         """The topics that the key may read. It is empty until `check_group` has been called."""
-        self._checked_group = ("", 0.0)
+        self._checked_group = (("", False), 0.0)
 
     def log_in(self, caller: Caller) -> None:
         self.caller, broker = caller, self.broker
         self.fetcher = Fetcher(broker.backend, broker.watches, caller, broker.responses)
         self.flusher = broker.flushers.setdefault(caller, Flusher(broker.backend, caller))
 
-    async def check_group(self, name: str) -> Scope:
+    async def check_group(self, name: str, *, as_member: bool) -> Scope:
         """Returns the topics that the key may read. Raises if it may not use the group."""
-        if name != self._checked_group[0] or time.monotonic() > self._checked_group[1]:
+        if (name, as_member) != self._checked_group[0] or time.monotonic() > self._checked_group[1]:
             backend = self.broker.backend
-            self.scope = await backend.call(self.caller, lambda it: it.streams.check_group(name))
-            self._checked_group = (name, time.monotonic() + _RECHECK_S)
+            self.scope = await backend.call(
+                self.caller, lambda it: it.streams.check_group(name, as_member=as_member)
+            )
+            self._checked_group = ((name, as_member), time.monotonic() + _RECHECK_S)
         return self.scope
 
 

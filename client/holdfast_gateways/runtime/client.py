@@ -12,8 +12,8 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.waiting import on_loop
 
 REOPEN_AFTER_S = 30.0
-"""How often a handle is reopened, which checks the key. Calls on blocks do not check the key, so
-this is how long they can continue after a revocation, even if their tickets last longer."""
+"""How often a handle is reopened, which checks the key. Calls on blocks leave that to the data
+nodes, so this is how long they can continue on a node that has not heard of a revocation."""
 _HANDLES_MAX = 256
 Handle = TypeVar("Handle", Volume, Space, VectorIndex)
 Result = TypeVar("Result")

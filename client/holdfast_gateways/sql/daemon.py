@@ -5,14 +5,21 @@ from __future__ import annotations
 import base64
 import re
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, closing
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 from google.protobuf.message import Message
 
-from holdfast import GatewayClient
-from holdfast.errors import InvalidArgument, PermissionDenied, Unauthenticated
+from holdfast import Cluster, GatewayClient
+from holdfast.errors import (
+    Busy,
+    DeadlineExceeded,
+    InvalidArgument,
+    PermissionDenied,
+    Unauthenticated,
+    Unavailable,
+)
 from holdfast_gateways.runtime.announcer import Announcer
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import GatewayConfig, Upstream, check_advertised
@@ -43,6 +50,7 @@ _ACTIONS_MAX = 8
 ends."""
 _SMALL_ACTION_BYTES = 1 << 20
 _ACTION_WAIT_S = 30.0
+_RECHECK_S = 3.0
 _VALID_S = 60.0
 _TOKENS_MAX = 256
 
@@ -121,7 +129,8 @@ class SqlGateway(RpcGateway):
             flight.NO_SCHEMA_HEADER not in headers,
         )
         try:
-            scanned_bytes = yield from self._pool.run(job, bodies, context.is_active)
+            replies = self._pool.run(job, bodies, context.is_active)
+            scanned_bytes = yield from _while_permitted(call.client.cluster, replies)
         except PermissionDenied as error:
             if action := error.details.get("refused_action"):  # The cluster audits other refusals.
                 key_id, _ = split_token(call.key) or ("", "")
@@ -129,6 +138,24 @@ class SqlGateway(RpcGateway):
                 self.refusals.add(refusal)
             raise
         context.set_trailing_metadata(((flight.SCANNED_TRAILER, str(scanned_bytes)),))
+
+
+def _while_permitted(
+    cluster: Cluster, replies: Generator[bytes, None, int]
+) -> Generator[bytes, None, int]:
+    """Passes replies on until the caller's key ends, although a worker may have all in memory."""
+    checked_s = time.monotonic()
+    with closing(replies):
+        while True:
+            try:
+                reply = next(replies)
+            except StopIteration as end:
+                return int(end.value)
+            if time.monotonic() > checked_s + _RECHECK_S:
+                with suppress(Busy, DeadlineExceeded, Unavailable):
+                    cluster.gateways("sql")  # Any call that needs a valid key would do.
+                checked_s = time.monotonic()
+            yield reply
 
 
 def _single(bodies: Iterator[bytes]) -> Iterator[bytes]:

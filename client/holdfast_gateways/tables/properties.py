@@ -24,6 +24,7 @@ MERGE_COUNT = "commit.manifest.min-count-to-merge"
 SNAPSHOTS_MAX = "holdfast.history.max-snapshots"
 MAINTENANCE_ENABLED = "holdfast.maintenance.enabled"
 ORPHAN_AGE_MS = "holdfast.maintenance.orphan-age-ms"
+SOURCE_FOLDERS = "holdfast.source-folders"
 
 DAY_MS = 86_400_000
 _OF_NEW_TABLES = {"write.parquet.compression-codec": "zstd", SNAPSHOT_AGE_MS: str(5 * DAY_MS)}
@@ -46,6 +47,7 @@ _NUMBER = (r"\+?[0-9]{1,19}", "a whole number that is not negative")
 _BOOLEAN = ("true|false", "true or false")
 _FORMS = {
     "format-version": ("[0-9]", "1 or 2"),
+    SOURCE_FOLDERS: (r"[^/,][^,]*/(,[^/,][^,]*/){0,31}", "up to 32 folders, as in raw/,imports/"),
     METADATA_CODEC: ("none|gzip", "none or gzip"),
     "write.metadata.previous-versions-max": ("[-+]?[0-9]{1,10}", "a whole number"),
     **dict.fromkeys([GC_ENABLED, MAINTENANCE_ENABLED, MERGE_ENABLED], _BOOLEAN),

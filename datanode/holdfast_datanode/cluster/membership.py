@@ -42,7 +42,7 @@ _WATCH_MS = 60_000
 _PROMPT_NODES_MAX = 64
 """The most nodes for which a new map triggers extra heartbeats. More would overload the leader."""
 _BEHIND_S_MAX = 1.0
-"""The watch is reopened if its map stays older than the heartbeat replies' epoch for this long."""
+"""The watch is reopened if it brings nothing for this long, although a newer view exists."""
 _SILENT_INTERVALS = 2
 """After this many missed heartbeats, clients may have written data without this node."""
 _BACKOFF = Backoff(0.05, 1.0, jitter=0.5)
@@ -131,6 +131,7 @@ class Membership:
         self._watched_member = ""
         self._end_watch: Callable[[], None] = lambda: None
         self._behind_since_s: float | None = None
+        self._behind_at_version = 0
         self.heartbeats_failed = 0
         """The number of heartbeats since the start that no metadata node accepted."""
         self._traffic = TrafficMeter()
@@ -388,7 +389,7 @@ class Membership:
             lease_s = reply.lease_ms / 1000 or _SILENT_INTERVALS * self._interval_s
             self._on_heard(sent_s, lease_s, reply.epoch)
             view.shares.apply_totals(reply.demands)
-        self._check_watch(view, reply.epoch)
+        self._check_watch(view, reply)
 
     def _join_again(self, known: Identity, description: Description) -> None:
         """Rejoins under the same id. Raises NotFound if the node was removed meanwhile."""
@@ -402,13 +403,13 @@ class Membership:
                 node=str(known.node),
             ) from None
 
-    def _check_watch(self, view: View, newest_epoch: int) -> None:
+    def _check_watch(self, view: View, reply: meta_pb2.HeartbeatReply) -> None:
         """Restarts a watch that lags, because its metadata node may be cut off or stopped."""
         now_s = time.monotonic()
-        if view.epoch >= newest_epoch:
+        if view.epoch >= reply.epoch and view.version >= reply.view_version:
             self._behind_since_s = None
-        elif self._behind_since_s is None:
-            self._behind_since_s = now_s
+        elif self._behind_since_s is None or view.version != self._behind_at_version:
+            self._behind_since_s, self._behind_at_version = now_s, view.version
         elif now_s - self._behind_since_s >= _BEHIND_S_MAX:
             _log.warning(
                 "the cluster map watch is lagging; switching to another member",

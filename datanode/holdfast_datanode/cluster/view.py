@@ -25,6 +25,7 @@ from holdfast_kvstore.errors import Corrupt, InvalidArgument
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, STANDARD_CLASSES
 from holdfast_kvstore.policies import LIMITS
 from holdfast_proto import meta_pb2
+from holdfast_proto.accounts_pb2 import TENANT_STATE_ACTIVE
 from holdfast_proto.recovery_pb2 import NodeKnowledge, ReportedPool
 
 _parse = lru_cache(maxsize=512)(Redundancy.parse)
@@ -227,6 +228,8 @@ class View:
         self._listeners: list[Callable[[], None]] = []
         self._ticket_keys: list[tuple[int, bytes]] = []
         self._accepts_tickets = True
+        self._refused: tuple[set[int], set[int]] = (set(), set())
+        """The revoked ticket holders, and the tenants that are not active."""
 
     def withhold_ticket_keys(self) -> None:
         """Makes the node refuse all tickets until `accept_tickets`. Call it before any view."""
@@ -291,6 +294,7 @@ class View:
             if not self.version:
                 spared = self._held_spaces() if view.is_recovering else ()
                 self._serving.set_spaces_alive(sorted({*spaces.redundancies, *spared}))
+            self._apply_revocations(view)  # First, so that a starting node never serves them.
             self._ticket_keys = [(key.key_id, key.public_key) for key in view.ticket_keys]
             if self._accepts_tickets:
                 self._serving.set_ticket_keys(self._ticket_keys)
@@ -369,6 +373,15 @@ class View:
             _log.info("space dropped", space=number)
         self._spaces = spaces
         self._space_number_max = max(self._space_number_max, last)
+
+    def _apply_revocations(self, view: meta_pb2.NodeView) -> None:
+        holders, tenants = self._refused if view.base_version else (set(), set())
+        holders = holders.difference(view.revoked_no_more).union(view.revoked)
+        tenants = tenants.difference(view.tenants_deleted, (it.number for it in view.tenants))
+        tenants |= {it.number for it in view.tenants if it.state != TENANT_STATE_ACTIVE}
+        if (holders, tenants) != self._refused:
+            self._serving.set_revocations(list(holders), list(tenants))
+            self._refused = holders, tenants
 
     def _apply_tenants(self, view: meta_pb2.NodeView) -> None:
         before = self._tenants

@@ -32,6 +32,9 @@ class Serving(Scheduling, Protocol):
     def set_ticket_keys(self, keys: Sequence[tuple[int, bytes]]) -> None:
         """Replaces the (key id, 32-byte public key) pairs that tickets are checked with."""
 
+    def set_revocations(self, holders: Sequence[int], tenants: Sequence[int]) -> None:
+        """Replaces the ticket holders and the tenants whose requests are refused."""
+
     def set_route(self, epoch: int, group_count: int, owned: bytes) -> None:
         """Sets the groups that this node owns, in the format of `Assignment.owned`."""
 

@@ -56,6 +56,8 @@ GRANTED_INODES = 16_384
 """How many inode numbers a mount receives with each grant of a delegation."""
 ACCESS_KEYS_MAX = 100_000
 """The maximum number of access keys of one tenant."""
+DERIVED_READS_MAX, DERIVED_READ_CHARACTERS_MAX = 1000, 128_000
+"""The most paths outside its prefix that a derived key can name, and their total length."""
 DERIVED_KEY_PERIOD_MS = 1_800_000
 """Time is divided into periods of this length. A key that is derived from an access key in one
 period expires at the end of the next."""

@@ -75,7 +75,8 @@ class Ticket:
     copies: int = 0
     """In a space ticket, the number of owners of each block."""
     node: int = 0
-    """In a node ticket, the id of the data node that holds it."""
+    """The ticket's holder. In a node ticket, this is the node's id. In the others it stands for the
+    caller's key, so that the ticket can be revoked, and is 0 if the cluster is the caller."""
     durable: bool = False
     """In a space ticket, whether blocks are synced before a put succeeds, and never evicted."""
     rights: Rights = Rights.ALL

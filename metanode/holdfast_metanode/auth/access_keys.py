@@ -15,6 +15,7 @@ from holdfast_kvstore.objects.names import check_volume_name, encode_prefix, sho
 from holdfast_kvstore.security.secret import Secret
 from holdfast_kvstore.streams.limits import check_group_name, check_topic_name
 from holdfast_metanode.auth import api_keys
+from holdfast_metanode.state.rights import names_only_groups
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -36,8 +37,7 @@ def new_key_info(request: ns.AccessKeyRequest, now_ms: int) -> ns.AccessKeyInfo:
         raise InvalidArgument("the lifetime of an access key must be at most 100 years")
     rules = checked_rules(request.scope)
     for rule in rules:
-        for prefix in rule.prefixes:
-            _refuse_wildcard(prefix)
+        rule.prefixes[:] = map(_stored_prefix, rule.prefixes)
     return ns.AccessKeyInfo(
         id=new_key_id(),
         description=request.description,
@@ -52,15 +52,28 @@ def new_key_id() -> str:
     return "HF" + base64.b32encode(os.urandom(15)).decode()[:18]
 
 
-def _refuse_wildcard(prefix: str) -> None:
-    """Rejects a prefix like `logs/*`. Derived keys are exempt, as their prefixes are real paths."""
-    if wildcard := re.search(r"(?<![^/])\*|\*+$", prefix):
+def _stored_prefix(prefix: str) -> str:
+    """Checks the prefix of a new key or role. Derived keys' prefixes are real paths instead."""
+    if wildcard := re.search(r"(?<![^/])\*|\*\*+$", prefix):
         meant = prefix[: wildcard.start()]
+        meant += "*" if meant and not meant.endswith("/") else ""
         advice = f"write {shortened(meant)}" if meant else "leave the prefix out"
         raise InvalidArgument(
-            f"the prefix {shortened(prefix)} looks like a pattern, but a prefix has no wildcards "
-            f"and covers all paths that start with it: {advice}"
+            f"the prefix {shortened(prefix)} looks like a pattern, but a prefix covers all paths "
+            f"that start with it: {advice}"
         )
+    return explicit_prefix(prefix)
+
+
+def explicit_prefix(prefix: str) -> str:
+    """Returns what paths must start with, for a folder `a/` or the start of names `a*`."""
+    if not prefix.endswith(("/", "*")):
+        raise InvalidArgument(
+            f"the prefix {shortened(prefix)} would also cover {shortened(prefix + '-secret/')}: "
+            f"write {shortened(prefix + '/')} for the folder, or {shortened(prefix + '*')} for "
+            "all paths that start like this"
+        )
+    return prefix.removesuffix("*")
 
 
 def record_of(
@@ -147,7 +160,7 @@ def _checked_rule(scope: ns.AccessScope) -> ns.AccessScope:
         volumes=scope.volumes,
         prefixes=scope.prefixes,
         spaces=scope.spaces,
-        topics=scope.topics,
+        topics=["*"] if names_only_groups(scope) else scope.topics,
         groups=scope.groups,
         actions=[action for action in Action if action in (scope.actions or DEFAULT_ACTIONS)],
     )

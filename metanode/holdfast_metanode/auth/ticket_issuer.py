@@ -19,7 +19,7 @@ _BACKDATED_S = 5  # a data node's clock may lag a little
 _SIGNED_KEPT = 256
 """The size of the signature cache. It helps because tickets issued in one second are identical."""
 ACCESS_KEY_TICKET_LIFE_S = 60
-"""Bounds the time for which a revoked access key can still reach data nodes."""
+"""Bounds the time for which a revoked access key can reach a data node that is cut off."""
 NEWEST_SIGNS_AFTER_S = TIMES.credential_skew_s + 30
 """The delay before a new key signs tickets. Data nodes need a few seconds to learn the key, and
 reject its tickets until then. The delay also allows for this member's clock being ahead of the
@@ -27,8 +27,9 @@ leader's."""
 
 
 class TicketIssuer:
-    """Issues tickets that last `life_s` seconds. A ticket cannot be revoked, so its expiry time
-    must be right. `check_time` must therefore raise while the clock is unreliable."""
+    """Issues tickets that last `life_s` seconds. Their expiry times must be right, so
+    `check_time` must raise while the clock is unreliable. A ticket can be revoked if it has a
+    `holder`, as in `state.revocations`."""
 
     def __init__(
         self, clock: Clock, life_s: int, check_time: Callable[[], None] = lambda: None
@@ -52,6 +53,7 @@ class TicketIssuer:
         key: ns.AccessKeyInfo | None = None,
         *,
         may_map: bool = False,
+        holder: int = 0,
     ) -> meta.Ticket:
         """Returns a ticket that opens connections to data nodes as the tenant.
 
@@ -59,7 +61,9 @@ class TicketIssuer:
         exposes all of the tenant's blocks, so an access key gets that right only with `may_map`.
         """
         rights = Rights.ALL if key is None or may_map else Rights.NONE
-        return self._mint(cluster, TicketKind.TENANT, key, rights, tenant=tenant_number)
+        return self._mint(
+            cluster, TicketKind.TENANT, key, rights, tenant=tenant_number, node=holder
+        )
 
     def for_space(
         self,
@@ -70,6 +74,7 @@ class TicketIssuer:
         *,
         needs_write_keys: bool = False,
         until_ms: int | None = None,
+        holder: int = 0,
     ) -> meta.Ticket:
         """Returns a ticket for one space, which states the size of the chunks that nodes store. It
         expires by the Unix time `until_ms`, even if that is in the past."""
@@ -87,6 +92,7 @@ class TicketIssuer:
             durable=spec.is_durable,
             needs_write_keys=needs_write_keys,
             until_ms=until_ms,
+            node=holder,
         )
 
     def for_node(self, cluster: records.ClusterRecord, node_id: int) -> meta.Ticket:

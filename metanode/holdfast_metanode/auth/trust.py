@@ -16,6 +16,13 @@ _PATTERNS_MAX = 32
 _CHARACTERS_MAX = 256
 _LIFETIME_MS_MIN = 2_000
 _LIFETIME_MS_MAX = 12 * 3_600_000
+_VERIFIABLE = ("email", "phone_number")
+"""The standard claims that count only if the token also has `NAME_verified`."""
+_SELF_ASSERTED = re.compile(
+    r"/?((given_|family_|middle_|nick)?name|preferred_username|profile|picture|website|gender"
+    r"|birthdate|zoneinfo|locale|address(/.*)?)"
+)
+"""Matches the standard claims of a profile, which users choose and issuers do not verify."""
 
 
 def check_trust(trust: pb.RoleTrust) -> None:
@@ -33,6 +40,8 @@ def check_trust(trust: pb.RoleTrust) -> None:
             raise InvalidArgument(
                 f"a role's audience, claims and patterns have 1 to {_CHARACTERS_MAX} characters"
             )
+    if problem := _self_asserted(trust):
+        raise InvalidArgument(problem)
     if not _LIFETIME_MS_MIN <= trust.lifetime_ms <= _LIFETIME_MS_MAX:
         raise InvalidArgument("the lifetime of a role's keys must be from 2 seconds to 12 hours")
 
@@ -41,14 +50,33 @@ def check_claims(trust: pb.RoleTrust, claims: dict[str, Any]) -> None:
     """Raises Unauthenticated unless `claims` satisfy `trust`. The error reveals no pattern."""
     if trust.audience not in (audiences := _values(claims, "aud")):
         raise refusal(f"its audience {audiences!r:.200} is not the role's")
+    if problem := _self_asserted(trust):  # An earlier release has stored the role.
+        raise refusal(problem, Reason.NOT_TRUSTED)
     for each in trust.claims:
         if not (values := _values(claims, each.claim)):
             raise refusal(f"its claim {each.claim!r} is missing or empty", Reason.NOT_TRUSTED)
+        verified = _values(claims, f"{each.claim}_verified")
+        if (verified or each.claim.rpartition("/")[2] in _VERIFIABLE) and verified != ["true"]:
+            raise refusal(
+                f"the issuer has not verified its claim {each.claim!r}: {each.claim}_verified must "
+                "be true",
+                Reason.NOT_TRUSTED,
+            )
         patterns = [re.sub(r"([?[])", r"[\1]", it) for it in each.patterns]  # Only "*" is special.
         if not any(fnmatchcase(value, pattern) for value in values for pattern in patterns):
             raise refusal(
                 f"its claim {each.claim!r} matches none of the role's patterns", Reason.NOT_TRUSTED
             )
+
+
+def _self_asserted(trust: pb.RoleTrust) -> str:
+    for each in trust.claims:
+        if _SELF_ASSERTED.fullmatch(each.claim):
+            return (
+                f"a role cannot trust the claim {each.claim!r}, which users may choose themselves: "
+                "use sub, groups or email"
+            )
+    return ""
 
 
 def _values(claims: dict[str, Any], name: str) -> list[str]:

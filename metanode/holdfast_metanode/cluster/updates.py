@@ -15,6 +15,7 @@ from holdfast_kvstore.security.tickets import key_id
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.hot_records import DecodedRows
 from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.revocations import revoked_holders
 from holdfast_metanode.state.view import StateView, served_space, tenant_qos
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -57,6 +58,7 @@ class _Snapshot:
     space_last: int
     spaces: Mapping[int, meta.SpaceInfo]
     tenants: Mapping[int, meta.TenantInfo]
+    revoked: frozenset[int] = frozenset()
 
 
 class NodeUpdates:
@@ -91,9 +93,8 @@ class NodeUpdates:
         if last and (version - last_version, space_last) == (epoch - last.epoch, last.space_last):
             return replace(last, epoch=epoch, map=view.map_bytes())
         data = last.map if last and epoch == last.epoch else view.map_bytes()
-        return _Snapshot(
-            epoch, data, space_last, self._spaces.read(view.reader), self._tenants.read(view.reader)
-        )
+        spaces, tenants = self._spaces.read(view.reader), self._tenants.read(view.reader)
+        return _Snapshot(epoch, data, space_last, spaces, tenants, revoked_holders(view.reader))
 
     def _build(self, view: StateView, base: int, version: int) -> meta.NodeView:
         old = self._snapshots[base] if base else _Snapshot(0, b"", 0, {}, {})
@@ -112,6 +113,8 @@ class NodeUpdates:
             spaces_deleted=spaces_deleted,
             tenants=tenants,
             tenants_deleted=tenants_deleted,
+            revoked=new.revoked - old.revoked,
+            revoked_no_more=old.revoked - new.revoked,
             ticket_keys=[
                 meta.TicketKey(key_id=key_id(key), public_key=key) for key in view.map().ticket_keys
             ],
@@ -144,6 +147,7 @@ def _served_tenant(data: bytes) -> meta.TenantInfo:
         number=tenant.number,
         limit_bytes=tenant.limit_bytes,
         qos=tenant_qos(tenant),
+        state=tenant.state,
     )
 
 

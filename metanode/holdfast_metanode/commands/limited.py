@@ -33,6 +33,7 @@ _EXEMPT = frozenset(
         "merge_segments",
         "release_copies",
         "revoke_access_key",
+        "revoke_old_keys",
         # Auditing and recovery must work even if a tenant is over its limits.
         "append_audit",
         "change_audit",

@@ -11,7 +11,7 @@ from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action, matches
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.state import key_history, rights, tables
+from holdfast_metanode.state import key_history, levels, revocations, rights, tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.rights import Rule, VolumeRights, covers_everything, grants
 from holdfast_metanode.state.sites.diverged import check_readable
@@ -29,6 +29,12 @@ def api_key_id(stored: records.KeyHash) -> str:
     return f"api-{stored.salt[:4].hex()}"
 
 
+def is_earlier_creator(tenant: records.TenantRecord, creator: str) -> bool:
+    """Returns whether something may have been created by another API key than the newest. What has
+    no `creator` is older than feature level 11, and counts while the tenant has an old key."""
+    return creator != api_key_id(tenant.keys[0]) if creator else len(tenant.keys) > 1
+
+
 def find_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | None:
     """Returns an access key of any tenant, or None if there is none or it was revoked.
 
@@ -38,6 +44,9 @@ def find_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | No
     key = stored_access_key(reader, key_id)
     if key is None or key.is_revoked or not has_current_role(reader, key.info):
         return None
+    for rule in filter(rights.names_only_groups, key.info.scope.rules or [key.info.scope]):
+        if levels.has_level(reader, levels.REVOCATIONS):  # Earlier releases stored such rules.
+            rule.topics.append("*")
     if not key.info.parent:
         return key
     if key.info.parent.startswith("api-"):
@@ -89,6 +98,9 @@ def access_key_ids(reader: Reader, tenant_number: int, after: str = "") -> Itera
 def put_access_key(writer: Writer, key: records.AccessKeyRecord) -> None:
     """Stores an access key."""
     key_id = key.info.id.encode()
+    if key.info.subject and (former := stored_access_key(writer, key.info.id)):
+        revocations.unindex_key(writer, former)  # It may be of an earlier version of the role.
+    revocations.index_key(writer, key)
     writer.put(tables.ACCESS_KEYS + key_id, key.SerializeToString())
     writer.put(tables.u32_key(tables.TENANT_ACCESS_KEYS, key.tenant_number) + key_id, b"")
     if key.HasField("trust"):
@@ -97,8 +109,10 @@ def put_access_key(writer: Writer, key: records.AccessKeyRecord) -> None:
 
 def delete_access_key(writer: Writer, tenant_number: int, key_id: str) -> None:
     """Removes an access key or a role."""
-    if (key := stored_access_key(writer, key_id)) and key.HasField("trust"):
-        writer.delete(_role_row(tenant_number, key.info.role.name))
+    if key := stored_access_key(writer, key_id):
+        revocations.unindex_key(writer, key)
+        if key.HasField("trust"):
+            writer.delete(_role_row(tenant_number, key.info.role.name))
     writer.delete(tables.ACCESS_KEYS + key_id.encode())
     writer.delete(tables.u32_key(tables.TENANT_ACCESS_KEYS, tenant_number) + key_id.encode())
     key_history.forget_use(writer, tenant_number, key_id)
@@ -256,6 +270,24 @@ class Caller:
     def require_group(self, name: str) -> None:
         if not self.covers_group(name):
             raise self._denied(f"use group {shortened(name)}", reason=Reason.GROUP_DENIED)
+
+    def require_group_member(self, name: str, level: int) -> None:
+        """Raises PermissionDenied unless the key may join a group and change its offsets, at the
+        feature level `level`. Any group could be another's, so a key that only reads a topic must
+        name it."""
+        self.require_group(name)
+        if level >= levels.REVOCATIONS and not self._changes_groups:
+            what = f"change group {shortened(name)}, as it only reads a topic and names no group"
+            raise self._denied(f"{what} (`--group`)", reason=Reason.GROUP_DENIED)
+
+    @cached_property
+    def _changes_groups(self) -> bool:
+        changes = (Action.WRITE, Action.DELETE, Action.MANAGE)
+        return any(
+            rights.has_topics(it) and it.groups for it in self._granting(Action.READ)
+        ) or all(
+            any(self.covers_topic(topic, it) for it in changes) for topic in self.readable_topics
+        )
 
     # ------------------------------------------------------------------------ volumes
 

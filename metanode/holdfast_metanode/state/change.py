@@ -8,7 +8,7 @@ from typing import Any
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.map_codec import encode_map
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, revocations, tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.hot_records import HotRecords
@@ -16,6 +16,7 @@ from holdfast_metanode.state.sessions import charge_of, charge_of_plain
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store.interface import Savepoint, Writer
 from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
 
 
 class Change(StateView):
@@ -100,6 +101,18 @@ class Change(StateView):
         counters = self.counters()
         counters.view_version += 1
         self.put_counters(counters)
+
+    def revoke_tickets(self, tenant_number: int, key: ns.AccessKeyInfo) -> None:
+        """Makes data nodes refuse the tickets of a key or role, and of those that end with it."""
+        if self.hot.level >= levels.REVOCATIONS:
+            revocations.list_revoked(self.writer, tenant_number, key, self.now_ms)
+            self.touch_view()
+
+    def put_tenant_state(self, record: records.TenantRecord) -> None:
+        """Stores a tenant whose state may have changed. Data nodes serve only active tenants."""
+        self.put_tenant(record)
+        if self.hot.level >= levels.REVOCATIONS:
+            self.touch_view()
 
     def put_map(self, value: ClusterMap) -> None:
         """Installs the next map; its epoch must be the present one plus one."""

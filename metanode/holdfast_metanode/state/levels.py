@@ -47,6 +47,10 @@ FUNCTIONS = PROMPTS
 KEPT_MODES = PROMPTS
 """A file that replaces another keeps its mode and owner. Changes of objects that a symbolic link
 would leave without effect are refused."""
+REVOCATIONS = PROMPTS
+"""Data nodes learn of revoked keys and suspended tenants, and keys and triggers store the API key
+that created them. A key that names only groups covers only topics, and one that only reads topics
+changes only the groups that it names."""
 
 LEVEL_MAX = PROMPTS
 """The highest level that this build supports. Each command carries the level that it needs."""

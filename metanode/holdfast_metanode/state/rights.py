@@ -11,6 +11,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 Rule = ns.AccessScope
 EVERY_PATH = ("",)
+_END = "\0"
+"""No path has this character, so an inherited prefix that ends with it covers exactly one file."""
 
 
 def grants(rule: Rule, action: Action | None) -> bool:
@@ -24,6 +26,11 @@ def covers_everything(rule: Rule) -> bool:
     """Returns whether a rule covers all volumes, spaces and topics."""
     is_limited = rule.volumes or rule.prefixes or rule.spaces or rule.topics
     return not is_limited and rule.actions != [Action.AUDIT]
+
+
+def names_only_groups(rule: Rule) -> bool:
+    """Returns whether a rule names groups and nothing else. It is meant for topics alone."""
+    return bool(rule.groups) and covers_everything(rule)
 
 
 def has_volumes(rule: Rule) -> bool:
@@ -68,6 +75,11 @@ class VolumeRights:
             found = self._prefixes[action] = EVERY_PATH if "" in named else tuple(sorted(named))
         return found
 
+    @property
+    def is_for_folders(self) -> bool:
+        """Whether prefixes limit all of the key's actions."""
+        return self.prefixes(None) != EVERY_PATH
+
     def allows(self, action: Action, path: str) -> bool:
         """Returns whether `action` is permitted on `path`, and thus on every path below it."""
         return path.startswith(self.prefixes(action))
@@ -79,13 +91,24 @@ class VolumeRights:
     def may_stat(self, path: str) -> bool:
         return self.allows(Action.READ, path) or self.allows(Action.LIST, path)
 
+    def readable_within(self, paths: Iterable[str]) -> list[str]:
+        """Returns the readable parts of files and folders, as the `inherited` of a derived key."""
+        found = set()
+        for path in paths:
+            is_folder = path.endswith("/")
+            if path and self.allows(Action.READ, path):
+                found.add(path if is_folder else path + _END)
+            elif is_folder:
+                found.update(it for it in self.prefixes(Action.READ) if it.startswith(path))
+        return sorted(found)
+
     def inherits_read(self, path: str) -> bool:
         """Returns whether a derived key may stat and open `path` because its parent may.
 
         Raft commands must not use this. Members of an earlier release ignore inherited prefixes,
         and their state would diverge.
         """
-        return path.startswith(self._inherited)
+        return (path + _END).startswith(self._inherited)
 
     def require(self, path: str, *actions: Action, exact: bool = False) -> str:
         """Returns `path` if all `actions` are permitted on it. Raises PermissionDenied.

@@ -8,7 +8,7 @@ from holdfast_kvstore.errors import NotFound
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.triggers import check_trigger_name
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.access import Caller, is_earlier_creator
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.change_log import ChangeLog
 from holdfast_metanode.state.streams.topics import open_topic
@@ -46,6 +46,13 @@ def scan_triggers(
     """Yields a tenant's triggers by name, from `start` on."""
     for _, data in reader.scan(trigger_key(tenant_number, ""), start):
         yield TriggerRecord.FromString(data)
+
+
+def of_earlier_keys(reader: Reader, tenant: records.TenantRecord) -> Iterator[TriggerRecord]:
+    """Yields the triggers that have the tenant's own rights from one of its earlier API keys."""
+    for trigger in scan_triggers(reader, tenant.number):
+        if not trigger.access_key and is_earlier_creator(tenant, trigger.creator):
+            yield trigger
 
 
 def positions_on(reader: Reader, volume_id: int) -> dict[str, int]:

@@ -175,6 +175,10 @@ impl Node {
         Ok(())
     }
 
+    fn set_revocations(&self, holders: Vec<u64>, tenants: Vec<u32>) {
+        self.0.set_revocations(&holders, &tenants);
+    }
+
     fn set_certificate(&self, certificate: &NodeCertificate) {
         self.0.set_certificate(certificate.0.clone());
     }

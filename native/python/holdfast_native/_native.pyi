@@ -1246,6 +1246,8 @@ class Node:
         """Replaces the PEM certificates that verify `tls://` peers. Raises ValueError."""
     def set_ticket_keys(self, keys: Sequence[tuple[int, bytes]]) -> None:
         """Replaces the (key id, 32-byte Ed25519 public key) pairs that tickets are checked with."""
+    def set_revocations(self, holders: Sequence[int], tenants: Sequence[int]) -> None:
+        """Replaces the ticket holders and the tenants whose requests are refused."""
     def set_route(self, epoch: int, group_count: int, owned: bytes) -> None:
         """Sets the groups that this node owns. `owned` has one bitmap of groups per owner position,
         with group g in byte g // 8. A space with n copies uses the first n positions."""

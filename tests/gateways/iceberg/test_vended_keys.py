@@ -75,7 +75,7 @@ def test_a_key_cannot_derive_more_than_it_has(served, library, volume):
         assert key.actions == ("read",)
         assert 1_800_000 <= key.expires_at_ms - key.created_at_ms <= 3_600_000
         for name, prefix, actions in [
-            (volume.name, "a", None),
+            (volume.name, "a*", None),
             ("other", "a/", None),
             (volume.name, "a/", ["write"]),
         ]:
@@ -124,7 +124,8 @@ def test_added_files_are_read_by_the_keys_that_may_read_them(served, library, ur
         ]
     )
     with connect(url, volume.name, token=writer) as own:
-        table = own.create_table("db.t", ROWS.schema)
+        sources = {"holdfast.source-folders": "raw/,secret/"}
+        table = own.create_table("db.t", ROWS.schema, properties=sources)
         table.add_files([location])
         with pytest.raises(OSError, match="ACCESS_DENIED"):
             table.add_files([secret])
@@ -149,6 +150,33 @@ def test_added_files_are_read_by_the_keys_that_may_read_them(served, library, ur
                 cluster.sql("SELECT sum(id) FROM db.t", volume=volume.name)
     catalog.purge_table("db.t")
     assert volume.exists("raw/a.parquet")
+
+
+def test_a_vended_key_reads_outside_the_table_only_the_files_that_it_names(served, catalog, volume):
+    location = put_rows(volume, "raw/a.parquet")
+    others = ["raw/a.parquet.old", "raw/b.parquet", "staff/contracts.csv"]
+    for path in others:
+        volume.put(path, b"private")
+
+    def readable(table):
+        with client(served, vended(table)) as engine:
+            found = engine.volume(volume.name).batch.get(
+                ["raw/a.parquet", *others], return_exceptions=True
+            )
+        assert all(isinstance(it, bytes | PermissionDenied) for it in found)
+        return [isinstance(it, bytes) for it in found]
+
+    table = catalog.create_table("db.t", ROWS.schema)
+    assert readable(table) == [False] * 4
+    with pytest.raises(iceberg.BadRequestError, match="folders"):
+        table.transaction().set_properties({"holdfast.source-folders": "raw"}).commit_transaction()
+    table.transaction().set_properties({"holdfast.source-folders": "raw/"}).commit_transaction()
+    table = catalog.load_table("db.t")
+    assert readable(table) == [True, True, True, False]
+    table.add_files([location])
+    table.transaction().remove_properties("holdfast.source-folders").commit_transaction()
+    table = catalog.load_table("db.t")
+    assert readable(table) == [True, False, False, False] and ids(table) == [1, 2, 3]
 
 
 def test_inherited_reads_end_at_the_volume_and_need_the_action(served, library, volume):

@@ -32,12 +32,18 @@ _COLUMNS = (
 
 
 Volumes = Annotated[list[str] | None, repeatable("--volume", "A volume, which may end with *")]
-Prefixes = Annotated[list[str] | None, repeatable("--prefix", "What paths must start with", "PATH")]
+Prefixes = Annotated[
+    list[str] | None, repeatable("--prefix", "A folder (a/), or the start of paths (a*)", "PATH")
+]
 Spaces = Annotated[list[str] | None, repeatable("--space", "A KV space, which may end with *")]
 Topics = Annotated[list[str] | None, repeatable("--topic", "A topic, which may end with *")]
 Groups = Annotated[
     list[str] | None,
-    repeatable("--group", "A consumer group, which may end with *", show_default="any"),
+    repeatable(
+        "--group",
+        "A consumer group, which may end with *",
+        show_default="any, unless it only reads",
+    ),
 ]
 Actions = Annotated[
     list[str] | None,

@@ -85,6 +85,15 @@ def rotate_key(
             "--revoke-old", help="Revoke every key but the newest, instead of creating a key."
         ),
     ] = False,
+    created: Annotated[
+        str | None,
+        typer.Option(
+            metavar="revoke|keep",
+            help="With --revoke-old: what becomes of the access keys, roles, topics' tables and "
+            "triggers that the old keys have created.",
+            show_default="list them and stop",
+        ),
+    ] = None,
 ) -> None:
     """Create a second API key; the old one stays valid until `--revoke-old`.
 
@@ -97,10 +106,13 @@ def rotate_key(
             f"rotate-key {name} --key-file {key_file}` and distribute the key, then `holdfast "
             f"tenant rotate-key {name} --revoke-old`"
         )
+    if created is not None and not revoke_old:
+        raise InvalidArgument("--created goes with --revoke-old")
     with connection_of(context).admin() as admin:
         if revoke_old:
-            admin.revoke_old_keys(name)
-            say(f"revoked the old API keys of tenant {name}")
+            count = admin.revoke_old_keys(name, created=created).created
+            fate = f", and {'kept' if created == 'keep' else 'ended'} {count} that they had created"
+            say(f"revoked the old API keys of tenant {name}{fate if count else ''}")
         else:
             issue_key(lambda: _issued(admin.rotate_key(name)), key_file, force)
 

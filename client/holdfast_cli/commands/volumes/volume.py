@@ -299,6 +299,8 @@ def _volume_and_snapshot(name: str, snapshot: str) -> tuple[str, str]:
 def _cells(info: VolumeInfo) -> tuple[object, ...]:
     if not info.redundancy:  # This is another site's volume, whose details only that site has.
         return (info.name, *"-----", human_time(info.created_at_ms))
+    if info.hides_usage:
+        return (info.name, *"---", redundancy_text(info), "-", human_time(info.created_at_ms))
     return (
         info.name,
         human_bytes(info.used_bytes),
@@ -326,6 +328,8 @@ def _print_properties(info: VolumeInfo) -> None:
         ("audit", info.audit),
         ("created", human_time(info.created_at_ms)),
     ]
+    if info.hides_usage:
+        del rows[2:8]
     if info.reencoding is not None and info.reencoding.problem:
         rows.insert(2, ("re-encoding waits", info.reencoding.problem))
     if info.is_importing:

@@ -35,7 +35,8 @@ def describe(call: Call) -> object:
     """Returns a volume or snapshot, and one page of the entries that start with `prefix`."""
     volume, arguments = _volume(call), call.arguments
     live = call.cluster.volume(volume.name.partition("@")[0]) if volume.is_snapshot else volume
-    values = {"info": volume.info(), "snapshots": live.snapshots()}
+    info = volume.info()
+    values = {"info": info, "snapshots": [] if info.hides_usage else live.snapshots()}
     values["permitted"] = {it: live.permitted_prefixes(it) for it in ("list", "create")}
     try:
         page = volume.list_page(

@@ -29,19 +29,22 @@ _CLASSIC = "classic"
 _UNASSIGNED = {"member_metadata": b"", "member_assignment": b""}
 
 
-async def open_groups(call: Call, name: str, *, waits: bool = True) -> list[Group]:
+async def open_groups(
+    call: Call, name: str, *, waits: bool = True, as_member: bool = True
+) -> list[Group]:
     """Returns the groups named `name` that the key may use, if this gateway coordinates them.
 
-    With `waits`, the request waits while this gateway takes the group over from another.
+    With `waits`, the request waits while this gateway takes the group over from another. Without
+    `as_member`, it may only look at the groups.
     """
     coordinator, tenant = call.broker.coordinator, call.tenant
-    scope = await call.session.check_group(name)
+    scope = await call.session.check_group(name, as_member=as_member)
     if waits:
         await coordinator.wait_for_lease(tenant, name)
     groups = coordinator.find(tenant, name, scope)
     if not groups:
         coordinator.adopt(tenant, name, await membership.load(call, name))
-    elif not groups[0].storing.locked():
+    elif as_member and not groups[0].storing.locked():
         await membership.store(call, name, groups[0])
     return coordinator.find(tenant, name, scope)
 
@@ -163,7 +166,7 @@ async def describe(call: Call, request: Request) -> Response:
     """Describes groups. One without members is Empty if it has committed offsets, else Dead."""
 
     async def describe_one(name: str) -> Response:
-        groups = await open_groups(call, name, waits=False)
+        groups = await open_groups(call, name, waits=False, as_member=False)
         if not groups or not (group := groups[0]).members:
             if await call.run(lambda it: it.streams.committed(name, with_negative=True)):
                 return {"group_state": EMPTY, "protocol_type": CONSUMER}
@@ -196,7 +199,7 @@ async def list_groups(call: Call, request: Request) -> Response:
                 # A name in `found` needs no permission check, because `streams.groups` returns only
                 # groups that the key may use. One check is still needed to get `scope`.
                 if not scope or name not in found:
-                    scope = cluster.streams.check_group(name)
+                    scope = cluster.streams.check_group(name, as_member=False)
                 if usable := [group for group, names in parts if covers(scope, names)]:
                     found[name] = usable[0]
         return found

@@ -83,6 +83,7 @@ class TopicTables(Job):
         claim = topic.name, key_id, topic.table_progress.failures
         outcome = self._runner.run(tenant, key, claim, lambda: self.is_stopping)
         if outcome.get("error") == "Unauthenticated":
+            self._keys.pop(key_id)  # Later passes then ask about it without an audited refusal.
             return failure("Unauthenticated", _KEY_ENDED)
         if outcome.get("rows") or "error" in outcome:  # A failure can leave orphaned files.
             self._maintainer.note(tenant, key, table_path(topic.settings.table))

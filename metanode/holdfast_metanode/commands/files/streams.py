@@ -108,7 +108,7 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
     def check_growth(is_new_group: bool) -> None:
         (batch.check_room if is_new_group else batch.check_store)()
 
-    batch.caller.require_group(operation.group)
+    batch.caller.require_group_member(operation.group, batch.change.hot.level)
     topic = _open_topic(batch, operation, Action.READ)
     offset = pb.CommittedOffset(
         offset=operation.offset, metadata=operation.metadata, committed_at_ms=batch.now_ms
@@ -131,7 +131,7 @@ def store_membership(
     """Stores a group's members. Does nothing if the members that are already stored use a topic
     that the caller's key may not read."""
     caller = batch.caller
-    caller.require_group(operation.group)
+    caller.require_group_member(operation.group, batch.change.hot.level)
     if caller.key is not None and batch.change.cluster().level >= levels.RECOVERY:
         limits.check_membership(operation.group, operation.members)
         stored = memberships.read(batch.writer, caller.tenant_number, operation.group, batch.now_ms)

@@ -97,6 +97,7 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
     # Keep the record of a derived key or a role's key, so that it cannot be issued again.
     if key.info.parent or key.info.subject:
         key.is_revoked = True
+        change.revoke_tickets(tenant.number, key.info)
         access.put_access_key(change.writer, key)
         return records.Result(access_key=key)
     retire(change, tenant, operation.id, is_revoked=True)
@@ -106,6 +107,9 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
 
 def retire(change: Change, tenant: records.TenantRecord, key_id: str, *, is_revoked: bool) -> None:
     """Removes a revoked or expired key, and notes why it is gone. The caller stores `tenant`."""
+    key = access.stored_access_key(change.reader, key_id)
+    if is_revoked and key is not None and not key.is_revoked:
+        change.revoke_tickets(tenant.number, key.info)
     access.delete_access_key(change.writer, tenant.number, key_id)
     tenant.access_keys -= 1
     if change.cluster().level >= levels.RECOVERY:

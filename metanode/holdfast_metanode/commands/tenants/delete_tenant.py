@@ -53,7 +53,7 @@ def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
         _check_backups(change, tenant)
     with change.savepoint():
         tenant.state = accounts_pb2.TENANT_STATE_DELETING
-        change.put_tenant(tenant)
+        change.put_tenant_state(tenant)
         if _delete_some(change, tenant.number):
             tenant.ClearField("state")
     return records.Result(tenant=tenant)

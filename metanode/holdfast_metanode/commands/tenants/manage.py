@@ -6,7 +6,8 @@ from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.errors import AlreadyExists, FailedPrecondition, QuotaExceeded
 from holdfast_kvstore.qos import check_qos
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
+from holdfast_metanode.state import levels, triggers
+from holdfast_metanode.state.access import api_key_id
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites.records import announce
@@ -14,6 +15,7 @@ from holdfast_metanode.state.view import tenant_qos
 from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import namespace_pb2 as ns
 
 TENANTS_MAX = 65_536
 """The most tenants in one cluster. All members must agree on it."""
@@ -70,7 +72,7 @@ def update_tenant(change: Change, request: accounts_pb2.UpdateTenantRequest) -> 
             tenant.state = accounts_pb2.TENANT_STATE_SUSPENDED
         if change.hot.is_site and change.hot.level >= levels.SITE_IDENTITIES:
             announce(change.writer)
-    change.put_tenant(tenant)
+    change.put_tenant_state(tenant)
     return records.Result(tenant=tenant)
 
 
@@ -127,17 +129,31 @@ def rotate_key(change: Change, operation: records.RotateKey) -> records.Result:
     If the tenant already has two keys, the older one is dropped. Raises NotFound.
     """
     tenant = change.tenant(operation.name)
-    keys = [operation.key, *tenant.keys][:KEYS_MAX]
+    _revoke_api_keys(change, tenant, kept=KEYS_MAX - 1)
+    keys = [operation.key, *tenant.keys]
     del tenant.keys[:]
     tenant.keys.extend(keys)
     change.put_tenant(tenant)
     return records.Result(tenant=tenant)
 
 
-@declare("revoke_old_keys", level=levels.INITIAL)
+@declare(
+    "revoke_old_keys", level=lambda it: levels.REVOCATIONS if it.stops_triggers else levels.INITIAL
+)
 def revoke_old_keys(change: Change, operation: records.RevokeOldKeys) -> records.Result:
     """Revokes all API keys of a tenant except the newest. Raises NotFound."""
     tenant = change.tenant(operation.name)
-    del tenant.keys[1:]
+    if operation.stops_triggers:
+        for trigger in list(triggers.of_earlier_keys(change.reader, tenant)):
+            # No such access key exists, so the trigger waits until it is registered again.
+            trigger.access_key = trigger.creator or "api-unknown"
+            triggers.store_trigger(change.writer, trigger)
+    _revoke_api_keys(change, tenant, kept=1)
     change.put_tenant(tenant)
     return records.Result(tenant=tenant)
+
+
+def _revoke_api_keys(change: Change, tenant: records.TenantRecord, kept: int) -> None:
+    for key in tenant.keys[kept:]:
+        change.revoke_tickets(tenant.number, ns.AccessKeyInfo(id=api_key_id(key)))
+    del tenant.keys[kept:]

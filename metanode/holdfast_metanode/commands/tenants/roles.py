@@ -27,10 +27,12 @@ def put_role(change: Change, command: records.PutRole) -> records.Result:
     if not command.replace:
         raise AlreadyExists(f"role {name!r} already exists: replace it, or use another name")
     if (stored.trust, stored.info.scope) != (role.trust, role.info.scope):
+        change.revoke_tickets(stored.tenant_number, stored.info)
         stored.info.role.version += 1
         stored.trust.CopyFrom(role.trust)
         stored.info.scope.CopyFrom(role.info.scope)
     stored.info.description, stored.is_restored = role.info.description, False
+    stored.creator = role.creator
     access.put_access_key(change.writer, stored)
     return records.Result(access_key=stored)
 

@@ -151,7 +151,7 @@ def delete_records(change: Change, command: records.TopicCommand) -> records.Res
 def delete_offsets(change: Change, command: records.TopicCommand) -> records.Result:
     """Deletes a group's committed offsets. It needs the same rights as committing them."""
     request = command.request
-    change.caller_of(command.principal).require_group(request.group)
+    change.caller_of(command.principal).require_group_member(request.group, change.hot.level)
     topic = _open(change, command, Action.READ)
     offsets.delete(change.writer, topic, request.group, set(request.selected))
     return records.Result(topic=topic)

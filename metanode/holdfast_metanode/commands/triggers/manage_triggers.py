@@ -52,6 +52,9 @@ def put(change: Change, command: records.TriggerCommand) -> records.Result:
         )
     elif trigger.spec == spec and _has_owner(change, trigger):
         change.is_audited = False
+        if not trigger.access_key and command.creator not in ("", trigger.creator):
+            trigger.creator = command.creator
+            triggers.store_trigger(change.writer, trigger)
         return records.Result(trigger=trigger)
     else:
         _require_control(change, caller, trigger)
@@ -61,6 +64,7 @@ def put(change: Change, command: records.TriggerCommand) -> records.Result:
         trigger.progress.due_at_ms = command.due_at_ms
     trigger.spec.CopyFrom(spec)
     trigger.access_key, trigger.problem = caller.owner_id, ""
+    trigger.creator = command.creator
     triggers.store_trigger(change.writer, trigger)
     return records.Result(trigger=trigger)
 

@@ -13,7 +13,9 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.auth import api_keys
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller, api_key_id, find_access_key
+from holdfast_metanode.state.revocations import holder_of
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
@@ -147,6 +149,18 @@ async def authenticate_writer(member: MemberContext) -> tuple[records.TenantReco
         # A new leader may not have applied the key's creation yet.
         await member.proposer.read_point()
         return authenticate(member)
+
+
+def ticket_holder(caller: Caller) -> int:
+    """Returns the holder for the present call's tickets. The site gateway's have none."""
+    key_id, role_version = CALL.get().key, caller.key.role.version if caller.key else 0
+    return holder_of(caller.tenant_number, key_id, role_version) if key_id else 0
+
+
+def calling_api_key(member: MemberContext) -> str:
+    """Returns the `creator` to store: the id of the present call's API key, if it has one."""
+    key_id = CALL.get().key
+    return key_id if key_id.startswith("api-") and member.has_level(levels.REVOCATIONS) else ""
 
 
 def tenant_number() -> int:

@@ -191,6 +191,8 @@ class Dispatcher:
                 async for reply in replies:
                     yield reply.SerializeToString()
         except Exception as error:
+            if isinstance(error, PermissionDenied) and error.reason is Reason.SUSPENDED:
+                raise  # Clients repeat their watch to learn that the tenant was resumed.
             raise self._refusal(route, call, error) from None
 
     async def receive(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from holdfast_kvstore.errors import ConditionFailed
+from holdfast_kvstore.errors import ConditionFailed, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason, reason_of
@@ -18,7 +18,16 @@ _Kind = ns.WriteOperation
 _OWN_RESULTS = {_Kind.PUT, _Kind.CREATE, _Kind.SYMLINK, _Kind.COPY}
 _OWN_RESULTS |= {_Kind.PUT_PART, _Kind.COPY_PART, _Kind.COMPLETE_UPLOAD}
 """These results need no redaction: they hold only what the caller sent or may read anyway."""
+_TELLING_ERRORS = (ConditionFailed.code, QuotaExceeded.code)
 _ON_PATHS = (Action.READ, Action.LIST, Action.CREATE, Action.WRITE)
+_OF_WHOLE_VOLUME: tuple[str, ...] = (
+    "used_bytes",
+    "files",
+    "upload_bytes",
+    "quota_bytes",
+    "quota_files",
+)
+_OF_WHOLE_VOLUME += ("snapshots", "revision", "revised_at_ms", "reencoding", "is_deleting")
 
 
 def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
@@ -31,6 +40,10 @@ def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
         return volume
     rights = caller.rights_in(volume.name)
     volume.is_key_confined = rights.reach() is not None
+    if rights.is_for_folders:
+        volume.hides_usage = True
+        for name in _OF_WHOLE_VOLUME:
+            volume.ClearField(name)  # type: ignore[arg-type]
     del volume.permitted[:]
     for action in _ON_PATHS:
         volume.permitted.add(actions=[action], prefixes=rights.prefixes(action))
@@ -43,6 +56,24 @@ def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
     return volume
 
 
+def redact_listed(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
+    """As `redact_volume`, for an entry of a listing.
+
+    A key for folders gets no snapshot's name or time. If it can delete, it gets the snapshots' ids,
+    because the maintenance of its tables must keep the files to which their older versions refer.
+    """
+    if redact_volume(caller, volume).hides_usage and volume.snapshot:
+        volume.snapshot, volume.created_at_ms, volume.position = str(volume.id), 0, 0
+    return volume
+
+
+def require_snapshot_lister(caller: Caller, name: str) -> None:
+    """Raises PermissionDenied for a key for folders that needs no ids of snapshots."""
+    rights = caller.rights_in(name)
+    if rights.is_for_folders and not rights.prefixes(Action.DELETE_CURRENT):
+        raise rights.refusal(f"list the snapshots of volume {shortened(name)}")
+
+
 def redact_results(
     machine: StateMachine, caller: Caller, operations: Sequence[_Kind], reply: ns.BatchResults
 ) -> None:
@@ -50,14 +81,18 @@ def redact_results(
     by_volume: dict[int, VolumeRights] = {}
     for operation, result in zip(operations, reply.results, strict=False):
         has_entry = operation.kind not in _OWN_RESULTS and result.HasField("entry")
-        if not (
-            has_entry or (result.HasField("error") and result.error.code == ConditionFailed.code)
-        ):
+        if not (has_entry or (result.HasField("error") and result.error.code in _TELLING_ERRORS)):
             continue
         if operation.volume not in by_volume:
             volume = volume_of_id(machine.current().reader, operation.volume)
             by_volume[operation.volume] = caller.rights_in(volume.name if volume else "")
         rights, inode = by_volume[operation.volume], result.entry.inode
+        if result.error.code == QuotaExceeded.code:
+            if rights.is_for_folders and operation.volume:
+                result.error.message = (
+                    "the volume or its tenant is at a quota or limit: ask its owner"
+                )
+            continue
         path = "" if operation.by_number else result.entry.path or operation.path
         if (inode.inline or inode.extents) and not rights.allows(Action.READ, path):
             inode.inline, inode.extents, inode.is_withheld = b"", b"", True

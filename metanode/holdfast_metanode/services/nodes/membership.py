@@ -163,7 +163,7 @@ class MembershipService(MembershipServicer):
         await check_witness(member, request.witness, request.id)
         with member.machine.view() as view:
             _check_reported(view)
-            cluster_map = view.map()
+            cluster_map, view_version = view.map(), view.counters().view_version
             count_reported(member.refusals, view, request.refusals, AuditRecord(node=request.id))
         try:
             node = cluster_map.node(request.id)
@@ -191,6 +191,7 @@ class MembershipService(MembershipServicer):
             witness=witness_of(member),
             missed=self._count_missed(request, cluster_map),
             cache_term=term,
+            view_version=view_version,
         )
 
     def _count_missed(

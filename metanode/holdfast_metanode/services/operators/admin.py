@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import api_keys
@@ -22,6 +22,7 @@ from holdfast_metanode.commands.tenants.manage import KEYS_MAX
 from holdfast_metanode.services.cache_reports import read_cache_report
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
 from holdfast_metanode.services.hit_rates import hit_rates
+from holdfast_metanode.services.operators import old_keys
 from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.operators.node_info import (
@@ -36,7 +37,7 @@ from holdfast_metanode.state import maintenance
 from holdfast_metanode.state.access import api_key_id
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
-from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.state.levels import LEVEL_MAX, REVOCATIONS
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import space_info, tenant_info
 from holdfast_proto import accounts_pb2
@@ -180,9 +181,30 @@ class AdminService(AdminServicer):
 
     @audited("name")
     async def RevokeOldKeys(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
+        member, revokes = self._member, request.created == "revoke"
+        member.require_leader()
+        if request.created not in ("", "keep", "revoke"):
+            raise InvalidArgument(f"created is {request.created!r:.40}: use 'revoke' or 'keep'")
+        with await member.confirmed_view() as view:
+            tenant = view.tenant(request.name)
+        created = await old_keys.describe_created(member, tenant)
+        if created and not request.created:
+            raise old_keys.choice_needed(tenant, created)
+        if revokes and created and not member.has_level(REVOCATIONS):
+            raise FailedPrecondition(
+                f"revoking what a key has created needs feature level {REVOCATIONS}: upgrade all "
+                "metadata nodes, or pass `--created keep` and revoke it by hand"
+            )
+        if revokes:  # While the old key exists, a repeated call finds all that is left.
+            await old_keys.revoke_created(member, tenant)
         command = records.Command(revoke_old_keys=records.RevokeOldKeys(name=request.name))
+        # Without a choice, nothing that the old key has created since the search may remain either.
+        ends_all = request.created != "keep"
+        command.revoke_old_keys.stops_triggers = ends_all and member.has_level(REVOCATIONS)
         result = await self._revoke_keys(command, request, kept=1)
-        return meta.TenantReply(tenant=tenant_info(result.tenant))
+        if ends_all:
+            await old_keys.revoke_created(member, result.tenant)
+        return meta.TenantReply(tenant=tenant_info(result.tenant), created=len(created))
 
     @audited("name")
     async def SetTenantLimit(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:

@@ -23,7 +23,7 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
-from holdfast_metanode.services.calls.redaction import redact_volume
+from holdfast_metanode.services.calls.redaction import redact_listed, redact_volume
 from holdfast_metanode.services.sites.calls import (
     CHANGES,
     NAMESPACE_CALLS,
@@ -120,9 +120,10 @@ class SitesService(SitesServicer):
         translate_call(call, lambda number: records.wire_id(local, number))
         reply = await self._ask_gateway(local, call, caller, volume)
         translate_reply(reply, lambda number: records.stored_id(local, number))
-        for record in (reply.volume, *reply.page.volumes):
-            if record.id:
-                redact_volume(caller, record)
+        if reply.volume.id:
+            redact_volume(caller, reply.volume)
+        for record in reply.page.volumes:
+            redact_listed(caller, record)
         return reply
 
     async def _ask_gateway(

@@ -16,7 +16,12 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, PART_OF, Action
 from holdfast_kvstore.objects.extents import refuse_fitted
-from holdfast_kvstore.objects.limits import DERIVED_KEY_PERIOD_MS, PAGE_MAX
+from holdfast_kvstore.objects.limits import (
+    DERIVED_KEY_PERIOD_MS,
+    DERIVED_READ_CHARACTERS_MAX,
+    DERIVED_READS_MAX,
+    PAGE_MAX,
+)
 from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import CLIENT_ADDRESS_HEADER
@@ -24,19 +29,24 @@ from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.call import CALL, set_client_address
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
-from holdfast_metanode.auth.access_keys import checked_rules, stored_scope
+from holdfast_metanode.auth.access_keys import checked_rules, explicit_prefix, stored_scope
 from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.machine import CHANGE_LOG
 from holdfast_metanode.services.calls.callers import (
     authenticate,
     authenticate_writer,
+    calling_api_key,
     tenant_number,
 )
 from holdfast_metanode.services.calls.file_audit import count_denied, read_records, store_reads
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.recalls import Blockers, recall_and_wait
-from holdfast_metanode.services.calls.redaction import redact_volume
+from holdfast_metanode.services.calls.redaction import (
+    redact_listed,
+    redact_volume,
+    require_snapshot_lister,
+)
 from holdfast_metanode.services.calls.writes import (
     check_batch,
     session_id,
@@ -203,6 +213,7 @@ class NamespaceService(NamespaceServicer):
         if request.name:
             check_volume_name("volume", request.name)
             caller.require_volume(request.name)
+            require_snapshot_lister(caller, request.name)
             owner = catalog.get_volume(view.reader, caller.tenant_number, request.name)
             check_served(view.reader, owner, self._member.clock.unix_ms())
         start = request.start_after[:64] + "\0"
@@ -212,7 +223,7 @@ class NamespaceService(NamespaceServicer):
             volume.audit = audit_level(view.reader, volume)
             describe_reencoding(view.reader, volume)
         return ns.VolumePage(
-            volumes=[redact_volume(caller, it) for it in page if caller.covers_volume(it.name)],
+            volumes=[redact_listed(caller, it) for it in page if caller.covers_volume(it.name)],
             next=page[-1].name if len(page) == PAGE_MAX else "",
         )
 
@@ -306,6 +317,7 @@ class NamespaceService(NamespaceServicer):
         key = access_keys.record_of(
             secret, tenant.number, access_keys.new_key_info(request, now_ms)
         )
+        key.creator = calling_api_key(self._member)
         require_known(self._member, key.info)
         result = await self._propose(records.Command(create_access_key=key), caller, request)
         # After a retry, the stored key is that of the first attempt.
@@ -405,7 +417,9 @@ def derived_info(
     """
     if len(request.scope.volumes) != 1 or len(request.scope.prefixes) != 1:
         raise InvalidArgument("a derived key has one volume and one prefix")
-    (volume,), (prefix,) = request.scope.volumes, request.scope.prefixes
+    volume, prefix = request.scope.volumes[0], explicit_prefix(request.scope.prefixes[0])
+    if not prefix:
+        raise InvalidArgument("a derived key needs a prefix that is not empty")
     check_volume_name("volume", volume)
     (wanted,), rights = checked_rules(request.scope), caller.rights_in(volume)
     held = [it for it in Action if grants(wanted, it) and rights.allows(it, prefix)]
@@ -422,6 +436,14 @@ def derived_info(
     if request.inherit_reads and Action.READ in actions:
         scope.read_prefixes.extend(rights.prefixes(Action.READ))
         description += ", and reads what that key reads in the volume"
+    elif (reads := request.scope.read_prefixes) and Action.READ in actions:
+        if len(reads) > DERIVED_READS_MAX or sum(map(len, reads)) > DERIVED_READ_CHARACTERS_MAX:
+            raise InvalidArgument(
+                f"a derived key can read at most {DERIVED_READS_MAX} further paths, of "
+                f"{DERIVED_READ_CHARACTERS_MAX} characters in all"
+            )
+        scope.read_prefixes.extend(rights.readable_within(reads))
+        description += f", and reads {len(scope.read_prefixes)} further paths"
     return ns.AccessKeyInfo(
         parent=parent,
         description=description,

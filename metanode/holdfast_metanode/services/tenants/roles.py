@@ -26,6 +26,7 @@ from holdfast_metanode.services.calls.callers import (
     ADMITTED_CALLER,
     authenticate,
     authenticate_writer,
+    calling_api_key,
 )
 from holdfast_metanode.services.tenants.new_space import require_ticket_rights
 from holdfast_metanode.state import access
@@ -65,6 +66,7 @@ class RolesService(RolesServicer):
         info = access_keys.new_key_info(wanted, member.clock.unix_ms())
         info.role.name, info.role.id = request.name, info.id
         role = records.AccessKeyRecord(tenant_number=tenant.number, info=info, trust=request.trust)
+        role.creator = calling_api_key(member)
         command = records.Command(put_role=records.PutRole(role=role, replace=request.replace))
         return await self._propose(command, caller, request)
 

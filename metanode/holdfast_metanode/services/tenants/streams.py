@@ -18,6 +18,7 @@ from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.services.calls.callers import (
     authenticate,
     authenticate_writer,
+    calling_api_key,
     tenant_number,
 )
 from holdfast_metanode.services.calls.file_audit import store_reads
@@ -113,6 +114,7 @@ class StreamsService(StreamsServicer):
             arguments.table_key.CopyFrom(
                 new_table_key(secret, caller, request.topic, table, now_ms)
             )
+            arguments.table_key.creator = calling_api_key(self._member)
         command = records.Command()
         getattr(command, operation).CopyFrom(arguments)
         client_id = request.client_id and caller.session_prefix + request.client_id
@@ -149,7 +151,7 @@ class StreamsService(StreamsServicer):
 
         An empty topic needs no commit, so it does not stop a group that works in other topics.
         """
-        caller.require_group(query.group)
+        caller.require_group_member(query.group, view.cluster().level)
         tenant = view.tenant_of_number(caller.tenant_number)
         if (allowance := Allowance.of(view, tenant, self._member.share_bytes())).is_full():
             found = list(_covered(view.reader, caller, query, Action.READ))
@@ -213,6 +215,8 @@ def _list_offsets(request: pb.TopicQuery, view: StateView, caller: Caller) -> pb
     if request.group:
         limits.check_group_name(request.group)
         caller.require_group(request.group)
+        if request.as_member:
+            caller.require_group_member(request.group, view.cluster().level)
         page.readable.extend(caller.readable_topics)
     work, reader = 0, view.reader
     first, _, after = request.start_after.partition("/")

@@ -23,7 +23,12 @@ from holdfast_metanode.cluster.updates import MapUpdates
 from holdfast_metanode.commands.sites.copies import CACHE_PREFIX
 from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.services.cache_reports import read_cache_report
-from holdfast_metanode.services.calls.callers import SITE_GATEWAY, authenticate, authenticate_writer
+from holdfast_metanode.services.calls.callers import (
+    SITE_GATEWAY,
+    authenticate,
+    authenticate_writer,
+    ticket_holder,
+)
 from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.services.hit_rates import count_prompts
 from holdfast_metanode.services.operators.activity import read_activity
@@ -70,7 +75,7 @@ class TenancyService(TenancyServicer):
             cluster_id=cluster.cluster_id,
             tenant_number=tenant.number,
             ticket=self._member.tickets.for_tenant(
-                cluster, tenant.number, caller.key, may_map=may_map
+                cluster, tenant.number, caller.key, may_map=may_map, holder=ticket_holder(caller)
             ),
             tenant=tenant.name,
             node_ca=self._member.node_ca(),
@@ -153,7 +158,12 @@ class TenancyService(TenancyServicer):
         return meta.OpenSpaceReply(
             space=space_info(record, spec),
             ticket=self._member.tickets.for_space(
-                cluster, spec, caller.key, rights, needs_write_keys=needs_write_keys
+                cluster,
+                spec,
+                caller.key,
+                rights,
+                needs_write_keys=needs_write_keys,
+                holder=ticket_holder(caller),
             ),
             survival=survival_info(cluster_map, spec.redundancy) if created else None,
         )

@@ -11,7 +11,11 @@ from holdfast_kvstore.triggers import check_spec, next_tick_ms
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.commands.files.context import STORE_FULL
-from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
+from holdfast_metanode.services.calls.callers import (
+    authenticate,
+    authenticate_writer,
+    calling_api_key,
+)
 from holdfast_metanode.state import triggers
 from holdfast_metanode.state.namespace.change_log import count_changes
 from holdfast_metanode.store.interface import Reader
@@ -61,6 +65,7 @@ class TriggersService(TriggersServicer):
         if operation == "put_trigger":
             check_spec(request.spec)
             check_store_room(self._member)
+            arguments.creator = calling_api_key(self._member)
             if schedule := request.spec.schedule:
                 arguments.due_at_ms = next_tick_ms(schedule, self._member.clock.unix_ms())
         command = records.Command()

@@ -69,11 +69,13 @@ _OF_CLUSTER = (
 _COMPANIONS = (
     tables.HELD_SLICES,
     tables.INDEX_QUEUE,
+    tables.KEY_DEPENDANTS,
     tables.LAYER_CHILDREN,
     tables.LAYER_QUEUE,
     tables.OWNERS,
     tables.PAGE_QUEUE,
     tables.RECALLS,
+    tables.REVOKED_HOLDERS,  # They last minutes, and no limit may refuse a revocation.
     tables.SESSION_ORDER,
     tables.SESSION_RESULTS,
     tables.SLICE_QUEUE,

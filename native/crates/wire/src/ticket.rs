@@ -113,7 +113,8 @@ pub struct Ticket {
     pub rights: Rights,
     /// Whether writes to the space must name their blocks by [`crate::WriteKey`] instead of by id.
     pub needs_write_keys: bool,
-    /// The id of the node that holds a node ticket.
+    /// The ticket's holder. In a node ticket, this is the node's id. In the others it stands for
+    /// the caller's key, so that the ticket can be revoked, and is 0 if the cluster is the caller.
     pub node: u64,
     /// When it was signed, Unix seconds.
     pub issued_at_s: u64,

@@ -93,7 +93,7 @@ function ruleFields() {
   return [
     h("fieldset", h("legend", "Actions"), ACTIONS.map(checkbox)),
     list("Volumes", "volumes", "One on each line. A name may end with *."),
-    list("Path prefixes", "prefixes"),
+    list("Path prefixes", "prefixes", "A folder (team/), or the start of paths (team*)."),
     list("KV spaces", "spaces"),
     list("Topics", "topics", "If all four lists are empty, the key covers everything."),
     list("Further rules", "rules", "One on each line: read,list volume=work prefix=datasets/"),

@@ -49,14 +49,17 @@ export const volumes = {
   ],
 };
 
+// A key for folders is not told about the whole volume.
+const ofWhole = (column) => ({ ...column, cell: (it) => (it.hides_usage ? "" : column.cell(it)) });
+
 const COLUMNS = [
   nameColumn("Volume", (it) => [
     link(it.name, "volume", { volume: it.name }),
     note(it.origin && `Clone of ${it.origin}`),
   ]),
-  usageColumn("Size", (it) => [it.used_bytes + it.upload_bytes, it.quota_bytes], bytes),
-  usageColumn("Files", (it) => [it.files, it.quota_files], count),
-  numberColumn("Snapshots", (it) => it.snapshots, count, "number.optional"),
+  ofWhole(usageColumn("Size", (it) => [it.used_bytes + it.upload_bytes, it.quota_bytes], bytes)),
+  ofWhole(usageColumn("Files", (it) => [it.files, it.quota_files], count)),
+  ofWhole(numberColumn("Snapshots", (it) => it.snapshots, count, "number.optional")),
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
   timeColumn("Created", "created_at_ms"),
 ];
@@ -90,7 +93,9 @@ export const volume = {
     return [
       heading(
         info.name,
-        `${bytes(info.used_bytes)} · ${counted(info.files, "file")} · ${info.redundancy}`,
+        info.hides_usage
+          ? info.redundancy
+          : `${bytes(info.used_bytes)} · ${counted(info.files, "file")} · ${info.redundancy}`,
         button("Refresh", reload),
         info.origin &&
           button("Changes", () => (location.hash = url("changes", { volume: info.name }))),

@@ -8,5 +8,6 @@ pub(crate) mod cost;
 pub(crate) mod denials;
 pub(crate) mod grant;
 pub(crate) mod qos;
+pub(crate) mod revocations;
 pub(crate) mod scheduler;
 pub(crate) mod tenant_qos;

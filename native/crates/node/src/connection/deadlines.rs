@@ -9,6 +9,8 @@ use crate::connection::session::{Caller, Denied};
 const GRACE_MS: u64 = 250;
 /// The grace period for RDMA transfers. It is long because the NIC detects a dead peer itself.
 const RDMA_GRACE_MS: u64 = 5_000;
+/// How long a put that was granted before a revocation may take to deliver its payload.
+const REVOKED_PUT_US: u64 = 1_000_000;
 /// How often a connection checks whether extents that its client has mapped were reassigned.
 const VIEWS_CHECK_MS: u64 = 1000;
 
@@ -96,10 +98,16 @@ impl Connection {
         Ok(())
     }
 
-    /// Disconnects a peer whose put payload is overdue, and fails overdue shared-memory copies.
+    /// Disconnects a peer whose put payload is overdue or has outlasted a revocation, and fails
+    /// overdue shared-memory copies.
     fn check_writers(&mut self, now_ms: u64, context: &Context<'_>) -> Result<(), End> {
         let waiting = self.exchange.grants.values().chain(&self.receiving);
         for grant in waiting {
+            if let Phase::Open(session) = &self.phase
+                && context.now_us >= grant.put.info.started_us + REVOKED_PUT_US
+            {
+                session.check_holders(context.shared, grant.put.space)?;
+            }
             if now_ms >= grant.put.info.expires_ms.saturating_add(GRACE_MS) {
                 context.counters.writers_cut.add(1);
                 let text = format!(

@@ -14,6 +14,7 @@ use holdfast_wire::{
 
 use crate::admission::backlog::{Backlog, Levels};
 use crate::admission::budget::{Budget, Charge};
+use crate::admission::revocations::Holder;
 use crate::admission::tenant_qos::TenantQos;
 use crate::server::shared::{DEFERRED_BYTES_MAX, Shared, TenantBudgets};
 
@@ -49,6 +50,7 @@ struct Binding {
     rights: Rights,
     /// The key that derives block ids from write keys, if the ticket requires write keys.
     key: Option<SpaceKey>,
+    holder: Holder,
     expires_at_s: u64,
 }
 
@@ -73,6 +75,7 @@ pub(crate) struct Session {
     /// The tenant's weight and rate limits. For a peer node, this has the weight of repair traffic.
     pub(crate) qos: Arc<TenantQos>,
     pub(crate) backlog: Backlog,
+    holder: Holder,
     expires_at_s: u64,
     spaces: HashMap<u32, Binding>,
     _connection_slot: Charge,
@@ -125,6 +128,7 @@ impl Session {
                 Caller::Node(_) => Flow::REPAIR.id,
             }),
             backlog: Backlog::default(),
+            holder: Holder::of(ticket),
             expires_at_s: ticket.expires_at_s,
             spaces: HashMap::default(),
             _connection_slot: connection_slot,
@@ -151,6 +155,11 @@ impl Session {
             if needs_all_rights && ticket.rights != Rights::ALL {
                 let text = "a restricted ticket cannot renew this connection; open a new one";
                 return Err(Denied::new(AnswerStatus::PermissionDenied, text));
+            }
+            let holder = Holder::of(ticket);
+            if holder.id != self.holder.id {
+                // A revocation is listed only as long as its own holder's tickets can last.
+                (self.holder, self.expires_at_s) = (holder, 0);
             }
             self.expires_at_s = self.expires_at_s.max(ticket.expires_at_s);
             return Ok(());
@@ -197,6 +206,7 @@ impl Session {
             durable: ticket.durable,
             rights: ticket.rights,
             key: ticket.needs_write_keys.then(key),
+            holder: Holder::of(ticket),
             expires_at_s: ticket.expires_at_s,
         };
         self.spaces.insert(spec.space, binding);
@@ -221,10 +231,13 @@ impl Session {
         ))
     }
 
-    /// Checks that the connection's own ticket has not expired.
-    pub(crate) fn check_alive(&self, now_s: u64) -> Result<(), Denied> {
+    /// Checks that the connection's own ticket has neither expired nor been revoked.
+    ///
+    /// A revoked ticket still opens a connection. Its client then sees refused requests and renews
+    /// its tickets, whereas it would take a refused connection for a failed node.
+    pub(crate) fn check_alive(&self, shared: &Shared, now_s: u64) -> Result<(), Denied> {
         if now_s < self.expires_at_s {
-            return Ok(());
+            return shared.revocations.check(&self.holder);
         }
         Err(Denied::new(
             AnswerStatus::Unauthenticated,
@@ -243,7 +256,7 @@ impl Session {
         right: Rights,
     ) -> Result<SpaceSpec, Denied> {
         let now_s = shared.clock.wall_s();
-        self.check_alive(now_s)?;
+        self.check_alive(shared, now_s)?;
         let Some(binding) = self.spaces.get(&space) else {
             return Err(match self.caller {
                 Caller::Tenant(_) => Denied::new(
@@ -265,6 +278,7 @@ impl Session {
                 ),
             ));
         }
+        shared.revocations.check(&binding.holder)?;
         if shared.is_dropped(space) {
             return Err(dropped(space));
         }
@@ -272,6 +286,13 @@ impl Session {
             return Err(lacks_right(space, right));
         }
         Ok(binding.spec)
+    }
+
+    /// Checks that neither the connection's ticket nor that of a space has been revoked.
+    pub(crate) fn check_holders(&self, shared: &Shared, space: u32) -> Result<(), Denied> {
+        shared.revocations.check(&self.holder)?;
+        let binding = self.spaces.get(&space);
+        binding.map_or(Ok(()), |it| shared.revocations.check(&it.holder))
     }
 
     /// Whether the ticket of a space allows deletes, and thus writes that supersede other blocks.
@@ -347,7 +368,7 @@ impl Session {
     /// Checks that the caller may read a space. Peer nodes may read any space.
     pub(crate) fn check_readable(&self, shared: &Shared, space: u32) -> Result<(), Denied> {
         match self.caller {
-            Caller::Node(_) => self.check_alive(shared.clock.wall_s()),
+            Caller::Node(_) => self.check_alive(shared, shared.clock.wall_s()),
             Caller::Tenant(_) => self.space(shared, space, Rights::READ).map(|_| ()),
         }
     }
@@ -355,7 +376,7 @@ impl Session {
     /// Checks that the caller is a peer node with a valid ticket, as list requests require.
     pub(crate) fn check_node(&self, shared: &Shared) -> Result<(), Denied> {
         match self.caller {
-            Caller::Node(_) => self.check_alive(shared.clock.wall_s()),
+            Caller::Node(_) => self.check_alive(shared, shared.clock.wall_s()),
             Caller::Tenant(_) => Err(Denied::new(
                 AnswerStatus::PermissionDenied,
                 "list needs a node ticket",

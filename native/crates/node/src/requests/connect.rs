@@ -26,7 +26,7 @@ pub(crate) fn connect(
 ) -> Result<(), Failure> {
     let peer = Endpoint::decode(request.body)?;
     exchange.connects += 1;
-    session.check_alive(context.shared.clock.wall_s())?;
+    session.check_alive(context.shared, context.shared.clock.wall_s())?;
     if !context.shared.rdma_devices.is_usable() {
         let text = "the node uses no RDMA device";
         return Err(Denied::new(AnswerStatus::PermissionDenied, text).into());

@@ -12,6 +12,7 @@ use crate::admission::budget::Budget;
 use crate::admission::connection_slots::ConnectionSlots;
 use crate::admission::denials::Denials;
 use crate::admission::qos::Qos;
+use crate::admission::revocations::Revocations;
 use crate::durable::{Promises, Trust};
 use crate::rdma::{RdmaDevices, SEARCHES_MAX};
 use crate::repair::delete_log::DeleteLog;
@@ -59,6 +60,7 @@ pub(crate) struct Shared {
     pub(crate) connection_slots: ConnectionSlots,
     pub(crate) tls: Tls,
     verifier: RwLock<Arc<TicketVerifier>>,
+    pub(crate) revocations: Revocations,
     route: RwLock<Arc<Route>>,
     tenants: Mutex<HashMap<u32, Arc<TenantBudgets>>>,
     /// Blocks that are read from flash ahead of their gets, over all tenants.
@@ -88,6 +90,7 @@ impl Shared {
             connection_slots: ConnectionSlots::new(config.connections_max),
             tls: Tls::default(),
             verifier: RwLock::new(Arc::new(verifier)),
+            revocations: Revocations::default(),
             route: RwLock::default(),
             tenants: Mutex::default(),
             prefetches: Budget::new(engine.memory().arena_range().1 / PREFETCH_PART),

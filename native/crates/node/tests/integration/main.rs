@@ -18,6 +18,7 @@ mod pull;
 mod qos;
 mod rebuild;
 mod reuse;
+mod revocations;
 mod rights;
 mod shared_memory;
 mod slow_readers;

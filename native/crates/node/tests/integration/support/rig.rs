@@ -17,7 +17,7 @@ pub const SPACE: u32 = 9;
 pub const BLOCK_BYTES: u32 = 64 << 10;
 pub const EPOCH: u64 = 4;
 pub const GROUPS: u32 = 64;
-const KEY: [u8; 32] = [42; 32];
+pub const KEY: [u8; 32] = [42; 32];
 const KEY_ID: u64 = 11;
 const TICKET_LIFE_S: u64 = 600;
 
