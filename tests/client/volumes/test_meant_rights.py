@@ -52,18 +52,18 @@ def test_a_key_that_names_only_groups_covers_only_topics(client, volume, limited
 
 
 @pytest.mark.parametrize("more", [[], ["write topic=elsewhere"]])
-def test_a_reader_of_a_topic_changes_only_groups_that_it_names(client, volume_name, limited, more):  # noqa: F811
-    client.topic(volume_name, create=True).produce(b"x")
-    place = (volume_name, 0)
+def test_a_reader_of_a_topic_changes_only_groups_that_it_names(client, volume, limited, more):  # noqa: F811
+    client.topic(volume.name, create=True).produce(b"x")
+    place = (volume.name, 0)
     client.streams.commit_offsets("billing", {place: 0})
-    reader = limited(rules=[f"read topic={volume_name}", *more]).streams
+    reader = limited(rules=[f"read topic={volume.name}", *more]).streams
     assert "--group" in reader.commit_offsets("billing", {place: 1})[place].message
     denied(
-        lambda: reader.delete_group("billing", volume_name),
+        lambda: reader.delete_group("billing", volume.name),
         lambda: reader.check_group("billing"),
         lambda: reader.store_membership("billing", b""),
     )
     assert [it.offset for it in reader.committed("billing")] == [0]
-    for rule in (f"read topic={volume_name} group=bill*", f"read,write topic={volume_name}"):
+    for rule in (f"read topic={volume.name} group=bill*", f"read,write topic={volume.name}"):
         assert not any(limited(rules=[rule]).streams.commit_offsets("billing", {place: 1}).values())
-    client.delete_topic(volume_name)
+    client.delete_topic(volume.name)

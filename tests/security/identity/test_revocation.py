@@ -117,7 +117,7 @@ def test_a_client_goes_on_when_its_role_is_changed(tenant, issuer, token_file):
     cluster = tenant.connect(role=f"{tenant.name}/agent", token_file=token_file)
     space, volume = cluster.space("kv"), cluster.volume("lake")
     assert volume.get("in/file") == DATA and space.match(keys(0, 1)) == 1
-    first = tenant.stubborn(cluster._key)
+    first = tenant.stubborn(cluster._key())
     tenant.owner.roles.create("agent", rules=["read,list"], replace=True, **trust)
     ends(first)
     assert volume.get("in/file") == DATA
