@@ -88,7 +88,7 @@ def test_hostile_names_stay_text_and_fit_a_narrow_window(page, local, cluster):
     for name in NAMES:
         volume.put(f"{name}/{name}", content, metadata={MARKUP: MARKUP})
     volume.put("photo\u202egpj.exe", content)
-    cluster.keys.create(prefixes=[MARKUP], description=MARKUP)
+    cluster.keys.create(prefixes=[f"{MARKUP}/"], description=MARKUP)
     page.set_viewport_size({"width": 360, "height": 740})
     log_in(page, local.key)
     follow(page, "Volumes")

@@ -40,7 +40,7 @@ def test_snippets_name_the_cluster_and_hold_neither_a_secret_nor_a_links_text(se
 
 def test_snippets_stay_within_the_prefix_of_a_key(served, library):
     library.volume("snippets", create=True)
-    key = library.keys.create(volumes=["snippets"], prefixes=["a", "it's/"])
+    key = library.keys.create(volumes=["snippets"], prefixes=["a*", "it's/"])
     clients = clients_of(User(served, key.token))
     assert 'Prefix="it\'s/"' in clients["S3"]["snippet"]
     assert "holdfast://snippets/it's" in shlex.split(clients["Mount"]["snippet"])

@@ -40,6 +40,9 @@ class AuditCall:
         self.note = ""
         """Text that is put before the audit record's `detail` if the call succeeds. It is sent in
         the Raft command, so that members of all releases store the same text."""
+        self.is_repeated = False
+        """Whether this is the watch that a connected client keeps repeating. Its refusal for a
+        suspended tenant is not recorded, because the client learns by it of the resumption."""
         self.is_in_command = False
         """Whether a Raft command has carried `act`. If none has, the record is queued and stored
         later, like the record of a refused call."""

@@ -59,8 +59,8 @@ def _stored_prefix(prefix: str) -> str:
         meant += "*" if meant and not meant.endswith("/") else ""
         advice = f"write {shortened(meant)}" if meant else "leave the prefix out"
         raise InvalidArgument(
-            f"the prefix {shortened(prefix)} looks like a pattern, but a prefix covers all paths "
-            f"that start with it: {advice}"
+            f"the prefix {shortened(prefix)} looks like a pattern, but a prefix has no wildcards "
+            f"and covers all paths that start with it: {advice}"
         )
     return explicit_prefix(prefix)
 

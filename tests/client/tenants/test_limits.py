@@ -40,7 +40,7 @@ class Features:
         self._topic = cluster.topic("log", create=True)
         self._topic.produce(b"first")
         self._volume.put("file", b"x")
-        key = cluster.keys.create(actions=["read"])
+        key = cluster.keys.create(rules=["read volume=*", "read topic=* group=*"])
         self.reader = holdfast.connect(running.address, key=key.token, timeouts=PATIENT)
 
     def files(self, n):
@@ -78,7 +78,7 @@ class Features:
         self._cluster.triggers.create(f"t{n}", topic="log", volume="work", prefix="y" + LONG)
 
     def keys(self, n):
-        self._cluster.keys.create(prefixes=[f"{LONG}{i}" for i in range(8)])
+        self._cluster.keys.create(prefixes=[f"{LONG}{i}/" for i in range(8)])
 
     def offsets_by_a_reader(self, n):
         consumer = self.reader.topic("log").consumer(group=f"{n}-{'g' * 200}")

@@ -176,6 +176,8 @@ def test_revoked_and_expired_keys_stop_working_and_secrets_are_not_stored(collec
             wait_for(
                 "the ticket's end", lambda: is_refused(lambda: mine.match([b"k"], deadline=2)), 90
             )
+    with connect(brief.token) as cluster:
+        wait_for("the expiry", lambda: is_refused(cluster.volumes), 30)
     for token in (brief.token, key.token[:-1] + "?"):
         with connect(token) as cluster, pytest.raises(holdfast.Unauthenticated):
             cluster.volumes()

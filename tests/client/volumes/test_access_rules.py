@@ -40,7 +40,7 @@ def paths(volume, prefix=""):
     [
         ("public/*", "write 'public/'"),
         ("public/*.csv", "write 'public/'"),
-        ("logs-**", "write 'logs-'"),
+        ("logs-**", r"write 'logs-\*'"),
         ("*", "leave the prefix out"),
     ],
 )
@@ -93,7 +93,7 @@ def test_an_action_holds_only_for_what_its_own_rule_names(client, volume, volume
 
 def test_a_rename_does_not_bring_a_file_to_where_the_key_can_read_it(volume, under):
     volume.batch.put({"inbox/secret": DATA, "inbox/tree/a": DATA})
-    mine = under("delete,write prefix=inbox/", "write prefix=out/", "read prefix=out/deep/a")
+    mine = under("delete,write prefix=inbox/", "write prefix=out/", "read prefix=out/deep/a*")
     denied(
         lambda: mine.rename("inbox/secret", "out/deep/a"),
         lambda: mine.rename("inbox/tree", "out/deep"),

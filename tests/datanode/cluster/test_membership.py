@@ -290,13 +290,14 @@ def test_a_damaged_map_is_not_applied_and_the_next_one_is(
     assert rig.fatal == []
 
 
+@pytest.mark.parametrize("newest", ["newest_epoch", "newest_view"])
 def test_a_watch_that_lags_behind_the_heartbeats_is_opened_anew(
-    rig: Rig, service: MembershipService
+    rig: Rig, service: MembershipService, newest: str
 ) -> None:
     rig.start()
     service.views.put(view_of(version=1, epoch=3))
     wait_for(lambda: rig.view.epoch == 3)
-    service.newest_epoch = 4
+    setattr(service, newest, 4)
     wait_for(lambda: service.watches >= 2)
 
 

@@ -140,7 +140,9 @@ def test_500_small_inserts_leave_few_files_that_spark_and_duckdb_read(
 def test_spark_reads_added_files_and_its_own_deletes_after_maintenance(
     served, url, catalog, volume, tmp_path
 ):
-    catalog.create_table("db.added", ROWS.schema).add_files([put_rows(volume, "raw/a.parquet")])
+    sources = {"holdfast.source-folders": "raw/"}
+    added = catalog.create_table("db.added", ROWS.schema, properties=sources)
+    added.add_files([put_rows(volume, "raw/a.parquet")])
     writes = [
         "CREATE TABLE hf.db.t (id bigint, odd bigint, points array<struct<x: int>>)"
         " PARTITIONED BY (odd) TBLPROPERTIES ('write.delete.mode' = 'merge-on-read',"

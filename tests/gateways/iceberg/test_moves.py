@@ -106,7 +106,7 @@ def test_a_move_that_fails_leaves_the_table_as_it_was(
         error = FailedPrecondition
         volume.truncate(table.io.path_of(table.snapshots()[0].manifest_list), 900)
     else:
-        error, mover = PermissionDenied, limited(prefixes=["db/", "private/.namespace.json"])
+        error, mover = PermissionDenied, limited(prefixes=["db/", "private/.namespace.json*"])
     with pytest.raises(error):
         mover.rename(NAME, MOVED)
     assert ids(warehouse.load_table(NAME)) == expected

@@ -26,7 +26,7 @@ def login(gateway, library):
     with contextlib.ExitStack() as stack:
 
         def connect(*topics):
-            key = library.keys.create(topics=topics, actions=["read"])
+            key = library.keys.create(topics=topics, groups=["*"], actions=["read"])
             return stack.enter_context(Wire(gateway.address, key.id, key.secret))
 
         yield connect
@@ -110,7 +110,7 @@ def test_the_stored_members_are_closed_to_the_keys_of_other_topics(served, libra
     consume(login("payroll"), group, "payroll")
     stored = library.streams.membership(group)
     assert GroupMembership.FromString(stored).members[0].assignment == b"payroll"
-    key = library.keys.create(topics=["clicks"], actions=["read"])
+    key = library.keys.create(topics=["clicks"], groups=["*"], actions=["read"])
     with holdfast.connect(served.address, key=key.token) as other:
         assert other.streams.membership(group) == b""
         other.streams.store_membership(group, b"")

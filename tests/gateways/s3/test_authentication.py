@@ -188,7 +188,7 @@ def test_only_a_gateway_with_a_key_that_reads_everything_may_map_memory(served, 
     assert not may_map(None) and not may_map(foreign)
     for scope in (
         {"volumes": ["*"]},
-        {"prefixes": ["a"]},
+        {"prefixes": ["a/"]},
         {"spaces": ["a"]},
         {"actions": ["write", "list"]},
     ):

@@ -47,7 +47,7 @@ def test_a_key_with_prefixes_sees_its_tables_without_a_refusal(served, sql, libr
     for rules, namespaces in (
         (["read,list prefix=secret/ prefix=secret/eu/"], ["secret", "secret.eu"]),
         (["read,list prefix=secret/eu/ prefix=missing/ prefix=.git/"], ["secret.eu"]),
-        (["read,list prefix=sec"], ["secret", "secret.eu", "secrets"]),
+        (["read,list prefix=sec*"], ["secret", "secret.eu", "secrets"]),
         (["list", "read prefix=secrets/"], ["secrets"]),
         (["read", "list prefix=open/"], ["open"]),
         (["read prefix=secret/", "list prefix=secret/pay/"], []),

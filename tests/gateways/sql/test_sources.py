@@ -54,7 +54,7 @@ def test_the_catalog_of_files_shows_what_the_key_may_list(sql, volume, limited):
         volume.name,
     )
     assert found == [("pub/a", 3, "en", entry.mtime_ns)]
-    client = limited(volumes=[volume.name], prefixes=["pub/", "pub/a"])
+    client = limited(volumes=[volume.name], prefixes=["pub/", "pub/a*"])
     assert sql("SELECT path FROM system.files", client=client) == [("pub/a",)]
     assert sql("SELECT path FROM system.files WHERE path = 'private/b'", client=client) == []
     client = limited(rules=[f"list volume={volume.name} prefix=private/", "read,write"])

@@ -5,12 +5,15 @@ import uuid
 from threading import Event
 
 import pytest
+from pyarrow import flight
 
 import holdfast
 from holdfast import _map_watch
 from holdfast.errors import FailedPrecondition, InvalidArgument, PermissionDenied, Unauthenticated
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_kvstore.sql.flight import pack
+from holdfast_proto.flight_pb2 import CommandStatementQuery
 from tests.support.client.blocks import keys, put_blocks
 from tests.support.patience import PATIENT
 from tests.support.security.issuer import SUBJECT
@@ -106,9 +109,7 @@ def test_an_open_file_ends_with_whatever_its_key_comes_from(tenant, issuer, exch
         else:
             tenant.owner.keys.revoke(derived.id if ended == "derived key" else parent.id)
         with pytest.raises(holdfast.HoldfastError, match="refused"):
-            for file in files:
-                file.read()
-                Event().wait(0.1)
+            _ = [(file.read(), Event().wait(0.1)) for file in files]
 
 
 def test_a_client_goes_on_when_its_role_is_changed(tenant, issuer, token_file):
@@ -186,6 +187,19 @@ def test_revoking_an_api_key_ends_or_lists_what_it_has_created(tenant, issuer):
         "old", volume="lake", prefix="in/", topic="old", replace=True
     ).problem
     assert admin.revoke_old_keys(tenant.name, created=None).created == 0
+
+
+def test_a_result_that_a_sql_worker_holds_stops_with_its_key(tenant):
+    key = tenant.owner.keys.create()
+    query = CommandStatementQuery(query="SELECT * FROM range(1000000000000)")
+    login = flight.FlightCallOptions(headers=[(b"authorization", f"Bearer {key.token}".encode())])
+    command = flight.FlightDescriptor.for_command(pack("CommandStatementQuery", query))
+    with flight.connect(f"grpc://{tenant.local.gateway_address('sql')}") as client:
+        info = client.get_flight_info(command, login)
+        result = client.do_get(info.endpoints[0].ticket, login)
+        result.read_chunk()
+        tenant.owner.keys.revoke(key.id)
+        raises(flight.FlightUnauthenticatedError, lambda: [result.read_chunk() for _ in range(50)])
 
 
 @pytest.mark.parametrize("verified", [None, False, "false", [True, False], True, "true"])

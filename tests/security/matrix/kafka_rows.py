@@ -25,7 +25,8 @@ _VERSIONS = {"Produce": 12, "Fetch": 12, "OffsetCommit": 9, "DeleteTopics": 5, "
 _VERSIONS |= {"OffsetFetch": 7, "FindCoordinator": 3, "LeaveGroup": 2, "SyncGroup": 4}
 _VERSIONS |= {"ApiVersions": 4, "DeleteGroups": 2, "DescribeGroups": 5}
 _TIMEOUT = timedelta(seconds=60)
-_GROUPS = "read topic=*"
+_LOOKS = "read topic=*"
+_GROUPS = f"{_LOOKS}; groups"
 _numbers = itertools.count()
 _ROWS = {}
 
@@ -206,26 +207,33 @@ for _name in ("AlterConfigs", "IncrementalAlterConfigs"):
     _row(_name, "manage topic", "UpdateTopic", "topics", resources=_SETTING, validate_only=False)
 _row(
     "OffsetCommit",
-    "read topic",
+    "read topic; groups",
     "",
     "topics",
     group_id="group",
     member_id="",
     topics=_topics(committed_offset=1, committed_metadata=""),
 )
-_row("OffsetFetch", _GROUPS, shows="marked-offset", group_id="group", topics=None)
-_row("OffsetDelete", "read topic", "DeleteOffsets", "topics", group_id="group", topics=_topics())
+_row("OffsetFetch", _LOOKS, shows="marked-offset", group_id="group", topics=None)
+_row(
+    "OffsetDelete",
+    "read topic; groups",
+    "DeleteOffsets",
+    "topics",
+    group_id="group",
+    topics=_topics(),
+)
 _row(
     "DeleteGroups", _GROUPS, "DeleteOffsets", "topics", reaches="read topic", groups_names=["group"]
 )
 _row("ListGroups", "", shows="hidden-group", states_filter=[])
 _row("DescribeLogDirs", "", shows="hidden-topic", topics=None)
-_ROWS["JoinGroup"] = Row(_join, "read topic")
+_ROWS["JoinGroup"] = Row(_join, "read topic; groups")
 _row("SyncGroup", _GROUPS, shows="marked-member", assignments=[], **_MEMBER)
 _row("Heartbeat", _GROUPS, **_MEMBER)
 _row("LeaveGroup", _GROUPS, changes=_has_left, **_MEMBER)
 _row(
-    "DescribeGroups", _GROUPS, shows="marked-member", include_authorized_operations=False, **_MEMBER
+    "DescribeGroups", _LOOKS, shows="marked-member", include_authorized_operations=False, **_MEMBER
 )
 _row(
     "Metadata: first use",

@@ -135,6 +135,9 @@ class Key:
         if need == "history":
             is_partial = any(set(rule.actions) & set(_WHOLE) for rule in rules)
             return not is_partial or self._meets("delete volume")
+        if need == "groups":  # No key of the matrix names any.
+            read = [it for it in ("topic", "topic=other") if self._meets(f"read {it}")]
+            return all(self._meets(f"write|delete|manage {it}") for it in read)
         if need in ("tenant", "underived"):
             return need == "underived" and self.kind != "derived"
         actions, _, target = need.partition(" ")

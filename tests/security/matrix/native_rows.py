@@ -179,17 +179,17 @@ _WRITES = {
     "NEW_PRODUCER": Row(write_outside("NEW_PRODUCER")),
     "COMMIT_OFFSET": Row(
         write_outside("COMMIT_OFFSET", "lake", group="group", offset=1),
-        "read topic",
+        "read topic; groups",
         changes="topics",
     ),
     "STORE_MEMBERSHIP": Row(
         write_outside("STORE_MEMBERSHIP", group="stored", inline=membership("new")),
-        "read topic",
+        "read topic; groups",
         changes="membership",
     ),
     "STORE_MEMBERSHIP: delete": Row(
         write_outside("STORE_MEMBERSHIP", group="stored"),
-        "read topic=*",
+        "read topic=*; groups",
         changes="membership",
         given=_membership,
         reaches="read topic",
@@ -367,7 +367,11 @@ _CALLS = {
         "Namespace.DescribeVolume", "any volume", "hidden-rule", given.hidden_rule, name="lake"
     ),
     **_query("Namespace.ListVolumes", "", "hidden-volume"),
-    **_query("Namespace.ListVolumes: snapshots", "any volume", name="lake"),
+    **_query(
+        "Namespace.ListVolumes: snapshots",
+        "any hidden/ or delete-current in/ or delete-current out/",
+        name="lake",
+    ),
     **_act("Namespace.UpdateVolume", _MANAGE, "volumes", name="lake", quota_files=99),
     **_act(
         "Namespace.UpdateVolume: lift a quota",
@@ -430,7 +434,7 @@ _CALLS = {
     "Streams.Fetch": Row(_fetch, "read topic", "Fetch lake", shows="marked-record"),
     **_query("Streams.ListOffsets", "", "hidden-group"),
     **_query("Streams.ListOffsets: of a group", "read topic=*", "marked-offset", group="group"),
-    **_act("Streams.DeleteOffsets", "read topic", "topics", topic="lake", group="group"),
+    **_act("Streams.DeleteOffsets", "read topic; groups", "topics", topic="lake", group="group"),
     **_query(
         "Streams.ReadMembership", "read topic=*", "marked-member", _membership, group="stored"
     ),

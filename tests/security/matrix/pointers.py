@@ -155,7 +155,7 @@ def derived_key(cell, agent):
     tenant = cell.tenant
     parent = tenant.create_key("", ["read,list volume=lake prefix=in/"])
     keys = cell.deployment.connect(parent.token).keys
-    for prefix in ("hidden/", "i"):
+    for prefix in ("hidden/", "i*"):
         _refused(keys.derive, "lake", prefix)
     derived = keys.derive("lake", "in/empty/", inherit_reads=True)
     volume = cell.deployment.connect(derived.token).volume("lake")

@@ -37,6 +37,7 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
     removed: set[int] = field(default_factory=set)
     """Ids that an operator removed."""
     newest_epoch: int = 0
+    newest_view: int = 0
     has_usage: bool = False
     unknown: list[bool] = field(default_factory=list)
     """Answers `unknown` of the next heartbeats."""
@@ -91,7 +92,10 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
         self._admit("Heartbeat", request, context)
         unknown = self.unknown.pop(0) if self.unknown else False
         return meta_pb2.HeartbeatReply(
-            epoch=self.newest_epoch, unknown=unknown, has_usage=self.has_usage
+            epoch=self.newest_epoch,
+            view_version=self.newest_view,
+            unknown=unknown,
+            has_usage=self.has_usage,
         )
 
     def Leave(

@@ -137,9 +137,11 @@ def rotate_key(change: Change, operation: records.RotateKey) -> records.Result:
     return records.Result(tenant=tenant)
 
 
-@declare(
-    "revoke_old_keys", level=lambda it: levels.REVOCATIONS if it.stops_triggers else levels.INITIAL
-)
+def _revoking_level(operation: records.RevokeOldKeys) -> int:
+    return levels.REVOCATIONS if operation.stops_triggers else levels.INITIAL
+
+
+@declare("revoke_old_keys", level=_revoking_level)
 def revoke_old_keys(change: Change, operation: records.RevokeOldKeys) -> records.Result:
     """Revokes all API keys of a tenant except the newest. Raises NotFound."""
     tenant = change.tenant(operation.name)

@@ -191,8 +191,9 @@ class Dispatcher:
                 async for reply in replies:
                     yield reply.SerializeToString()
         except Exception as error:
-            if isinstance(error, PermissionDenied) and error.reason is Reason.SUSPENDED:
-                raise  # Clients repeat their watch to learn that the tenant was resumed.
+            is_suspended = isinstance(error, PermissionDenied) and error.reason is Reason.SUSPENDED
+            if is_suspended and call.is_repeated:
+                raise
             raise self._refusal(route, call, error) from None
 
     async def receive(

@@ -288,7 +288,7 @@ class TenancyService(TenancyServicer):
     async def WatchMap(
         self, request: meta.MapRequest, context: Any
     ) -> AsyncIterator[meta.MapReply]:
-        notifier = self._member.notifier
+        notifier, CALL.get().is_repeated = self._member.notifier, request.known_epoch > 0
         await self._member.proposer.read_point()
         await notifier.client_turn()  # Paces the watches that all resume after an election.
         sent = -1
