@@ -181,9 +181,11 @@ class Namespace(LocalSite):
             return self.router.call_on_volume(method, request)
         return self.call_here(method, request)
 
-    def volume_records(self, snapshots_of: str = "") -> Iterator[ns.VolumeRecord]:
+    def volume_records(
+        self, snapshots_of: str = "", *, needs_only_ids: bool = False
+    ) -> Iterator[ns.VolumeRecord]:
         """Yields the tenant's volumes, or the snapshots of one volume, by name."""
-        query = ns.VolumeQuery(name=snapshots_of)
+        query = ns.VolumeQuery(name=snapshots_of, needs_only_ids=needs_only_ids)
         while True:
             page = self.call(methods.LIST_VOLUMES, query)
             yield from page.volumes

@@ -369,7 +369,7 @@ _CALLS = {
     **_query("Namespace.ListVolumes", "", "hidden-volume"),
     **_query(
         "Namespace.ListVolumes: snapshots",
-        "any hidden/ or delete-current in/ or delete-current out/",
+        "any hidden/",
         name="lake",
     ),
     **_act("Namespace.UpdateVolume", _MANAGE, "volumes", name="lake", quota_files=99),

@@ -67,11 +67,12 @@ def redact_listed(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
     return volume
 
 
-def require_snapshot_lister(caller: Caller, name: str) -> None:
-    """Raises PermissionDenied for a key for folders that needs no ids of snapshots."""
-    rights = caller.rights_in(name)
-    if rights.is_for_folders and not rights.prefixes(Action.DELETE_CURRENT):
-        raise rights.refusal(f"list the snapshots of volume {shortened(name)}")
+def require_snapshot_lister(caller: Caller, query: ns.VolumeQuery) -> None:
+    """Raises PermissionDenied for a key for folders, unless `redact_listed` is meant for it."""
+    rights = caller.rights_in(query.name)
+    gets_ids = query.needs_only_ids and rights.prefixes(Action.DELETE_CURRENT)
+    if rights.is_for_folders and not gets_ids:
+        raise rights.refusal(f"list the snapshots of volume {shortened(query.name)}")
 
 
 def redact_results(

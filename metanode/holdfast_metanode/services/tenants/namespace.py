@@ -213,7 +213,7 @@ class NamespaceService(NamespaceServicer):
         if request.name:
             check_volume_name("volume", request.name)
             caller.require_volume(request.name)
-            require_snapshot_lister(caller, request.name)
+            require_snapshot_lister(caller, request)
             owner = catalog.get_volume(view.reader, caller.tenant_number, request.name)
             check_served(view.reader, owner, self._member.clock.unix_ms())
         start = request.start_after[:64] + "\0"
