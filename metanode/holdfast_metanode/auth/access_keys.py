@@ -15,7 +15,6 @@ from holdfast_kvstore.objects.names import check_volume_name, encode_prefix, sho
 from holdfast_kvstore.security.secret import Secret
 from holdfast_kvstore.streams.limits import check_group_name, check_topic_name
 from holdfast_metanode.auth import api_keys
-from holdfast_metanode.state.rights import names_only_groups
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -160,7 +159,7 @@ def _checked_rule(scope: ns.AccessScope) -> ns.AccessScope:
         volumes=scope.volumes,
         prefixes=scope.prefixes,
         spaces=scope.spaces,
-        topics=["*"] if names_only_groups(scope) else scope.topics,
+        topics=["*"] if scope.groups and not any(names[:-1]) else scope.topics,
         groups=scope.groups,
         actions=[action for action in Action if action in (scope.actions or DEFAULT_ACTIONS)],
     )

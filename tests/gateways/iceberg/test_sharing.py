@@ -9,12 +9,16 @@ from tests.support.iceberg.clients import ROWS, connect, data_files, ids, put_ro
 from tests.support.iceberg.histories import AT_ONCE, clean
 from tests.support.iceberg.small_files import NAME, filled
 
+SOURCES = {"holdfast.source-folders": "db/,raw/"}
+
 
 @pytest.mark.parametrize("has_name_mapping", [True, False])
 def test_files_that_an_unseen_table_has_taken_stay(catalog, warehouse, limited, has_name_mapping):
     table, narrow = filled(catalog, 1, **AT_ONCE), limited(prefixes=["db/"])
     catalog.create_namespace("other")
-    borrower = catalog.create_table("other.t", ROWS.schema)
+    borrower = catalog.create_table(
+        "other.t", ROWS.schema, properties=SOURCES if has_name_mapping else {}
+    )
     if has_name_mapping:
         borrower.add_files(data_files(table))
     else:
@@ -37,7 +41,7 @@ def test_a_key_that_cannot_mark_a_tables_files_cannot_take_them(library, url, ca
     catalog.create_namespace("other")
     rules = [f"read,list volume={volume.name}", f"write,delete volume={volume.name} prefix=other/"]
     with connect(url, volume.name, token=library.keys.create(rules=rules).token) as own:
-        borrower = own.create_table("other.t", ROWS.schema)
+        borrower = own.create_table("other.t", ROWS.schema, properties=SOURCES)
         with pytest.raises(ForbiddenError, match="copy them"):
             borrower.add_files(data_files(table))
         with pytest.raises(ForbiddenError, match="copy them"):
@@ -48,7 +52,7 @@ def test_a_key_that_cannot_mark_a_tables_files_cannot_take_them(library, url, ca
 
 
 def test_pyiceberg_reads_the_files_of_a_snapshot_or_clone(served, url, catalog, volume):
-    table = filled(catalog, 1)
+    table = filled(catalog, 1, **SOURCES)
     table.add_files([put_rows(volume, "raw/a.parquet", pa.table({"id": [7]}))])
     volume.snapshot("s")
     clone = volume.clone(f"{volume.name}-c")
