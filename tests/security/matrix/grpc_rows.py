@@ -82,7 +82,7 @@ _row("ListUploads", "list in/", "Uploads in/", "", "marked-upload", given.upload
 _row("Changes", "list in/ or list out/", "Changes", "", "marked-name hidden-name", given.changes)
 _row("CreateVolume", "manage volume=lake-new", "CreateVolume", "volumes", volume="lake-new")
 _row("DescribeVolume", "any volume")
-_row("ListSnapshots", "any hidden/")
+_row("ListSnapshots", "all paths")
 _row("ListVolumes", "", shows="hidden-volume")
 _row("UpdateVolume", _MANAGE, "UpdateVolume", "volumes", quota_files=99)
 _row("DeleteVolume", f"{_MANAGE}; history", "DeleteVolume", "volumes", force=True)

@@ -135,6 +135,8 @@ class Key:
         if need == "history":
             is_partial = any(set(rule.actions) & set(_WHOLE) for rule in rules)
             return not is_partial or self._meets("delete volume")
+        if need == "all paths":
+            return self._meets("any hidden/")
         if need == "groups":  # No key of the matrix names any.
             read = [it for it in ("topic", "topic=other") if self._meets(f"read {it}")]
             return all(self._meets(f"write|delete|manage {it}") for it in read)
