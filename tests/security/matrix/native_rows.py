@@ -369,7 +369,7 @@ _CALLS = {
     **_query("Namespace.ListVolumes", "", "hidden-volume"),
     **_query(
         "Namespace.ListVolumes: snapshots",
-        "any hidden/",
+        "all paths",
         name="lake",
     ),
     **_act("Namespace.UpdateVolume", _MANAGE, "volumes", name="lake", quota_files=99),
