@@ -201,7 +201,8 @@ def test_restored_keys_are_off_until_an_operator_has_chosen(tmp_path):
     with cluster() as local:
 
         def volumes(key, timeouts=PATIENT):
-            with holdfast.connect(local.address, key=key, timeouts=timeouts) as it:
+            options = {"tenant": local.tenant, "key": key, "timeouts": timeouts}
+            with holdfast.connect(local.address, **options) as it:
                 return list(it.volumes())
 
         with local.connect(timeouts=PATIENT) as client:
