@@ -46,7 +46,9 @@ class Attributes:
 
     def reply(self, node: Node, name_s: float = 0.0) -> EntryReply:
         """Returns the node's attributes. The kernel may cache the node's name for `name_s`."""
-        stat = self._stat(node)
+        return self._cacheable(node, self._stat(node), name_s)
+
+    def _cacheable(self, node: Node, stat: Stat, name_s: float = 0.0) -> EntryReply:
         node.kernel_size = stat[_SIZE]
         if name_s == LASTING_S and node.entry.is_dir and not self._is_snapshot:
             name_s = self._mount.kernel.limit_directory_name(name_s)
@@ -59,9 +61,9 @@ class Attributes:
         reader could read an old page beyond the file's old end. The explicit drop prevents that,
         and also makes the kernel ignore the attributes in this reply.
         """
+        stat = self._stat(node)  # First, so that it is not newer than what the check has seen.
         if not node.has_outdated_pages:
-            return self.reply(node, name_s)
-        stat = self._stat(node)
+            return self._cacheable(node, stat, name_s)
         self._mount.kernel.drop_outdated_pages(node)
         return stat, 0.0, name_s
 
@@ -112,10 +114,15 @@ class Attributes:
             self._mount.key.verify()
         else:
             self._refresh(node, is_replying=True)
+        stat, file = self._stat(node), self._files.find(node)
         if not node.has_outdated_pages:
-            return self.reply(node)
-        stat = self._stat(node)
-        self._mount.kernel.drop_pages_for_reply(node, stat[_SIZE], request.pid)
+            return self._cacheable(node, stat)
+        has_readers = file is not None and node.handles > file.direct_handles
+        size = stat[_SIZE]
+        if file and has_readers and size > node.kernel_size and (last := file.read(size - 1, 1)):
+            self._mount.kernel.grow(node, size, bytes(last))
+        else:
+            self._mount.kernel.drop_pages_for_reply(node, size, request.pid)
         return stat, 0.0, 0.0
 
     def _refresh(self, node: Node, *, is_replying: bool = False) -> None:

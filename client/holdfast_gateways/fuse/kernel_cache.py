@@ -266,6 +266,20 @@ class KernelCache:
             self.drop_pages(node)
             node.cached_generation = generation
 
+    def grow(self, node: Node, size: int, last_byte: bytes) -> None:
+        """Drops outdated pages, and only then gives the kernel a larger size.
+
+        A reply cannot do that: the kernel applies its size first, and until it has dropped the
+        pages, another thread reads the zeros that pad the old last page.
+        """
+        generation = node.generation
+        self.drop_pages(node)
+        if self._session is not None:
+            with suppress(OSError):
+                self._session.store(node.number, size - 1, last_byte)
+        self.drop_pages(node)  # A write may have changed that byte meanwhile.
+        node.kernel_size, node.cached_generation = size, generation
+
     def drop_pages_for_reply(self, node: Node, size: int, thread: int) -> None:
         """Prepares the reply to a getattr of an open file whose cached pages are outdated.
 

@@ -1505,3 +1505,5 @@ class FuseSession:
         6.18, it fails with EINVAL."""
     def invalidate_inode(self, inode: int, data: bool) -> None:
         """Drops cached attributes. With `data`, also drops the pages, after their requests end."""
+    def store(self, inode: int, offset: int, data: bytes) -> None:
+        """Writes into the page cache, and extends the kernel's size of the file to the end."""

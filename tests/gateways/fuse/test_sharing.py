@@ -9,6 +9,7 @@ import fcntl
 import mmap
 import os
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -184,6 +185,29 @@ def test_appended_lines_stay_whole_and_followers_see_them_in_their_final_places(
     stored = shared.volume.get(shared.prefix + "log")
     assert sorted(stored.splitlines()) == sorted([it.encode() * 3000 for it in "abcd"] * count * 3)
     assert [seen == stored for seen in followers.values()] == [True] * 3
+
+
+FOLLOWER = """
+import os, sys
+file, at = os.open(sys.argv[1], os.O_RDONLY), 0
+while at < int(sys.argv[2]):
+    at += len(data := os.pread(file, 64, at))
+    assert 0 not in data, at
+"""
+
+
+def test_readers_get_no_zeros_while_another_program_learns_that_the_file_has_grown(shared):
+    count, piece = rounds(150, 1500), b"x" * 30_001
+    shared.volume.put(shared.prefix + "log", piece)
+    command = [sys.executable, "-c", FOLLOWER, shared.a / "log", str(count * len(piece))]
+    with contextlib.ExitStack() as stack:
+        readers = [stack.enter_context(subprocess.Popen(command)) for _ in range(3)]
+        for reader in readers:
+            stack.callback(reader.kill)
+        for _ in range(count - 1):
+            shared.volume.append(shared.prefix + "log", piece)
+            os.close(os.open(shared.a / "log", os.O_RDONLY))
+        assert [it.wait(WAIT_S) for it in readers] == [0] * 3
 
 
 @pytest.mark.variations

@@ -176,6 +176,10 @@ impl FuseSession {
         let offset = if data { 0 } else { -1 };
         Ok(py.detach(|| self.notifier.inval_inode(INodeNo(inode), offset, 0))?)
     }
+
+    fn store(&self, py: Python<'_>, inode: u64, offset: u64, data: &[u8]) -> PyResult<()> {
+        Ok(py.detach(|| self.notifier.store(INodeNo(inode), offset, data))?)
+    }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
