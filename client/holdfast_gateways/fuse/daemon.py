@@ -93,7 +93,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
     else:
         metrics.start()
         _catch_signals(wake)
-        connection = _mount(config, start)
+        connection = _mount(config, start, is_snapshot=volume.is_snapshot)
     is_handed_over = False
     try:
         _repeat("key", file_system.follower.check_key)
@@ -210,10 +210,14 @@ def _catch_signals(pipe: int) -> None:
     _ignore_signals()
 
 
-def _mount(config: MountConfig, start: Callable[[str, int], FuseSession]) -> Connection:
+def _mount(
+    config: MountConfig, start: Callable[[str, int], FuseSession], *, is_snapshot: bool
+) -> Connection:
+    # Nobody can change a snapshot, so the kernel's own locks suffice for it.
+    flags = protocol.CAPABILITIES | (0 if is_snapshot else protocol.LOCKS)
     covered, listener = mount_points.hold(config.mount_point), None
     try:
-        session = start(str(config.mount_point), protocol.CAPABILITIES)
+        session = start(str(config.mount_point), flags)
     except OSError as error:
         raise FailedPrecondition(
             f"cannot mount at {config.mount_point}: {str(error).strip()}"
@@ -226,4 +230,4 @@ def _mount(config: MountConfig, start: Callable[[str, int], FuseSession]) -> Con
         _LOG.warning("no other process can take this mount over", error=str(error))
     mount_points.load_root_attributes(config.mount_point)
     mount_points.set_read_ahead(config.mount_point, _READ_AHEAD_BYTES)
-    return Connection(session, mounted, protocol.CAPABILITIES, covered, listener)
+    return Connection(session, mounted, flags, covered, listener)

@@ -28,6 +28,8 @@ _EMPTY_NAMES = 3
 _UNREACHABLE = FileStat("", 2**52 - 1, stat.S_IFREG, 1, 0, 0, 0, 0, 0, 0, 0, "", "", {})
 """Is listed for an entry that cannot be shown. Its lookup fails, so a program that copies or
 deletes the tree reports the entry, and still handles all others."""
+_CONTENT = "\x01"
+"""Stands for the content that S3 has put into the key of a directory. It sorts first."""
 
 
 @dataclass(slots=True)
@@ -220,6 +222,8 @@ class Listings:
                 return _UNREACHABLE if is_hidden else entry
 
             entries = [(name, shown(name, entry)) for name, entry in named]
+            if directory.entry.size and not after:
+                entries.insert(0, (_CONTENT, _UNREACHABLE))
             until = None if following is None else _last_component(following.decode())
             return _Page(after, until, entries, since_s)
 
@@ -241,7 +245,7 @@ class Listings:
 
 
 def _unreachable_name(name: str) -> str:
-    return name[:50].replace("/", "%2F") + protocol.UNREACHABLE
+    return ("content" if name == _CONTENT else name[:50].replace("/", "%2F")) + protocol.UNREACHABLE
 
 
 def _last_component(path: str) -> str:

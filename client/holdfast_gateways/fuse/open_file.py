@@ -16,6 +16,7 @@ import structlog
 from holdfast import EntryRef, FileStat, FileWrite, LockSession, PinnedFile
 from holdfast.errors import ConditionFailed, Expired, HoldfastError, NotFound
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
+from holdfast_gateways.fuse.foreign_changes import ForeignChanges
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.overlay import Changes
 from holdfast_gateways.fuse.processes import CALLER
@@ -29,11 +30,7 @@ _STAGED_BYTES_MIN = 1 << 20
 """A range of at least this size is uploaded on its own. Smaller ones go with the commit."""
 _UPLOADS_MAX = 20
 """How often one commit may upload its data. It uploads again if the data's slice lease has expired,
-for example during an outage."""
-_MAP_CONFLICT = (
-    "another client changed the file while it was written through a memory map here: take turns "
-    "under a lock and call msync before unlocking, or write with pwrite"
-)
+for example during an outage, or if pages of a memory map have met another client's change."""
 
 
 class OpenFile:
@@ -58,9 +55,10 @@ class OpenFile:
         """Whether this mount created the file, and no writer has closed it yet. Changes to its
         attributes then wait for the next commit."""
         self.opener: int | None = None
-        """The thread that last opened the file for writing, until a writer closes it."""
+        """The thread that last opened the file for writing, until the file is changed or closed."""
         self._overtaken_at = node.generation
         """The generation that began with the last known change by another client."""
+        self._foreign = ForeignChanges(node.generation)
         self.failures = 0
         self.errno = 0
         self.direct_handles = 0
@@ -247,7 +245,7 @@ class OpenFile:
         return changes
 
     def _change(self, *, is_append: bool = False) -> Changes:
-        changes = self._touch()
+        changes, self.opener = self._touch(), None
         changes.is_append = is_append and (changes.is_append or not changes.overlay)
         changes.attributes["mtime_ns"] = changes.ctime_ns
         return changes
@@ -292,13 +290,18 @@ class OpenFile:
         is_same = not (is_written or is_expired) and pinned.info.etag == self.node.etag
         content = self._content if is_same else StoredContent(pinned, self._mount.blocks)
         with self._lock:
-            old, self._content, self._sending = self._content, content, None
+            old, self._content, overtaken_at = self._content, content, self._overtaken_at
+            self._sending = None if is_written else self._sending
             self._as_of_s = monotonic() if is_written else since_s
             if self._pending.is_append:
                 overlay = self._pending.overlay
                 overlay.shift(content.size - overlay.ranges[0].start)
             if self._note(pinned.info, since_s, is_written=is_written) and not is_replying:
                 self._mount.kernel.drop_attributes(self.node)
+            if self._overtaken_at != overtaken_at and isinstance(old, StoredContent):
+                mapped = [it.mapped_generation for it in self._layers()]
+                oldest = min(it for it in (*mapped, self.node.cached_generation) if it is not None)
+                self._foreign.add(self._overtaken_at, old.pinned, pinned, oldest)
         (pinned if is_same else old).close()
 
     def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> bool:
@@ -408,6 +411,11 @@ class OpenFile:
             except Expired as error:
                 if error.reason in (Reason.LOCKS_LOST, Reason.LEASE_LOST) or not left:
                     raise
+            except ConditionFailed:
+                if not left:
+                    raise
+                since_s, mount = monotonic(), self._mount
+                self._adopt(mount.calls.on_open(mount.posix.open, self.node), since_s)
 
     def _store(self, changes: Changes, staged: ExitStack) -> None:
         mount, node, overlay = self._mount, self.node, changes.overlay
@@ -426,10 +434,9 @@ class OpenFile:
                 node.check_version()
                 self._sending = None
             return
-        # A memory map writes whole pages, which would undo others' changes to their other bytes.
-        mapped = changes.mapped_generation
-        if mapped is not None and mapped < self._overtaken_at:
-            raise ConditionFailed(_MAP_CONFLICT)
+        if (mapped := changes.mapped_generation) is not None:
+            self._foreign.merge_into(overlay.ranges, mapped)
+            changes.mapped_generation = node.generation
         writes, is_applied = self._writes(changes, staged), False
 
         def update(file: EntryRef) -> PinnedFile[FileStat]:
@@ -447,8 +454,6 @@ class OpenFile:
                     ctime_ns=changes.ctime_ns,
                     **changes.attributes,
                 )
-            except ConditionFailed:
-                raise ConditionFailed(_MAP_CONFLICT) from None
             except NotFound as error:
                 is_applied = "applied" in error.details
                 raise

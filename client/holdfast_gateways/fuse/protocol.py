@@ -14,10 +14,9 @@ NAME_BYTES_MAX = 255
 UNREACHABLE = ".holdfast-unreachable"
 """The suffix of the name under which a listing has an entry that the mount cannot show."""
 
+LOCKS = 1 << 1 | 1 << 10  # POSIX_LOCKS and FLOCK_LOCKS
 CAPABILITIES = (
-    1 << 1  # POSIX_LOCKS
-    | 1 << 10  # FLOCK_LOCKS
-    | 1 << 13  # DO_READDIRPLUS
+    1 << 13  # DO_READDIRPLUS
     | 1 << 15  # ASYNC_DIO
     | 1 << 18  # PARALLEL_DIROPS
     | 1 << 28  # HANDLE_KILLPRIV_V2, which saves a request before most writes

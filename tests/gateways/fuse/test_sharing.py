@@ -310,10 +310,37 @@ def test_a_memory_map_does_not_undo_the_write_of_another_mount(shared):
             mapped[1:2] = b"a"
             with (shared.b / "f").open("r+b", 0) as other:
                 os.pwrite(other.fileno(), b"b", 3)
+            mapped.flush()
+            assert shared.volume.get(shared.prefix + "f") == b"aa.b"
+            mapped[2:3] = b"a"
+            with (shared.b / "f").open("r+b", 0) as other:
+                os.pwrite(other.fileno(), b"b", 2)
             assert errno_of(mapped.flush) == errno.EIO
     finally:
         errno_of(os.close, descriptor)
-    assert shared.volume.get(shared.prefix + "f") == b"a..b"
+    assert shared.volume.get(shared.prefix + "f") == b"aabb"
+
+
+def test_two_mounts_fill_their_parts_of_a_file_through_memory_maps(shared):
+    half = 300_001
+    shared.volume.put(shared.prefix + "f", bytes(2 * half))
+    with contextlib.ExitStack() as stack:
+        files = [stack.enter_context((it / "f").open("r+b")) for it in (shared.a, shared.b)]
+        first, second = (stack.enter_context(mmap.mmap(it.fileno(), 0)) for it in files)
+        for letters in (b"ab", b"cd", b"ad"):
+            first[:half], second[half:] = letters[:1] * half, letters[1:] * half
+            first.flush()
+            second.flush()
+            assert shared.volume.get(shared.prefix + "f") == first[:half] + second[half:]
+    assert shared.volume.get(shared.prefix + "f") == b"a" * half + b"d" * half
+
+
+def test_the_content_of_a_directory_makes_a_move_fail(shared, tmp_path):
+    shared.volume.objects.put(shared.prefix + "d/", b"content")
+    shared.volume.put(shared.prefix + "d/f", b"x")
+    assert subprocess.run(["mv", shared.a / "d", tmp_path], capture_output=True).returncode
+    assert (tmp_path / "d" / "f").read_bytes() == b"x"
+    assert shared.volume.stat(shared.prefix + "d/").size == len(b"content")
 
 
 def test_an_open_with_truncation_shows_others_no_empty_file(shared):
