@@ -26,7 +26,7 @@ def outside_reads(state: TableState) -> list[str]:
     """
     metadata = state.metadata
     named = (it.strip() for it in metadata.properties.get(SOURCE_FOLDERS, "").split(","))
-    folders = sorted({it for it in named if it.endswith("/")})
+    folders = sorted(set(filter(None, named)))
     if not (folders or may_have_outside_files(metadata)):
         return []
     search = _Search(state, folders)
@@ -47,7 +47,7 @@ def outside_reads(state: TableState) -> list[str]:
 class _Search:
     def __init__(self, state: TableState, folders: list[str]) -> None:
         self._io, self._reader = state.io, LocationReader()
-        self._covered = (state.directory, *folders)
+        self._covered = (state.directory, *(it for it in folders if it.endswith("/")))
 
     def below(self, locations: Iterable[str], depth: int) -> tuple[str, ...]:
         """Returns the outside paths of files, and of what they name through `depth` levels."""

@@ -158,12 +158,21 @@ def _decompressed(codec: bytes, block: bytes) -> bytes:
     elif codec in _CODECS:
         with pa.CompressedInputStream(pa.BufferReader(block), _CODECS[codec]) as stream:
             block = stream.read(FILE_BYTES_MAX + 1)
+    elif codec == b"snappy":  # A block begins with its size as a varint, and ends with a CRC.
+        size_bytes = next((at for at, each in enumerate(block[:5], 1) if each < 0x80), 5)
+        size = sum((each & 0x7F) << 7 * at for at, each in enumerate(block[:size_bytes]))
+        _check_size(size)
+        block = pa.decompress(block[:-4], size, "snappy", asbytes=True)
     elif codec != b"null":
         raise FailedPrecondition(f"a manifest has the unsupported codec {codec[:20]!r}")
     return _limited(block)
 
 
 def _limited(content: bytes) -> bytes:
-    if len(content) > FILE_BYTES_MAX:
-        raise FailedPrecondition(f"a manifest is larger than {FILE_BYTES_MAX >> 20} MiB")
+    _check_size(len(content))
     return content
+
+
+def _check_size(nbytes: int) -> None:
+    if nbytes > FILE_BYTES_MAX:
+        raise FailedPrecondition(f"a manifest is larger than {FILE_BYTES_MAX >> 20} MiB")

@@ -47,7 +47,7 @@ _NUMBER = (r"\+?[0-9]{1,19}", "a whole number that is not negative")
 _BOOLEAN = ("true|false", "true or false")
 _FORMS = {
     "format-version": ("[0-9]", "1 or 2"),
-    SOURCE_FOLDERS: (r"[^/,][^,]*/(,[^/,][^,]*/){0,31}", "up to 32 folders, as in raw/,imports/"),
+    SOURCE_FOLDERS: (r"[^/,][^,]*(,[^/,][^,]*){0,31}", "up to 32 paths, as in raw/,old.parquet"),
     METADATA_CODEC: ("none|gzip", "none or gzip"),
     "write.metadata.previous-versions-max": ("[-+]?[0-9]{1,10}", "a whole number"),
     **dict.fromkeys([GC_ENABLED, MAINTENANCE_ENABLED, MERGE_ENABLED], _BOOLEAN),

@@ -31,8 +31,8 @@ def mark_shared(volume: Volume, directory: str) -> None:
             if volume.exists(directory + SHARED):
                 return
         raise PermissionDenied(
-            f"the files in {directory} belong to a table whose maintenance could delete them, and "
-            "this key cannot mark them as shared: copy them, or use a key that may write there"
+            f"the files in {directory} may belong to a table whose maintenance could delete them, "
+            "and this key cannot mark them as shared: copy them, or use a key that may write there"
         ) from None
 
 
