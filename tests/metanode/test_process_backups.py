@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import random
 import shutil
@@ -219,6 +220,24 @@ def test_restored_keys_are_off_until_an_operator_has_chosen(tmp_path):
         with pytest.raises(holdfast.Unauthenticated):
             volumes(leaked.token)
         assert not local.admin.backups.finish_recovery().is_recovering
+
+
+@pytest.mark.full
+def test_data_nodes_refuse_open_clients_while_the_keys_are_off(tmp_path):
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        space = client.space("kv", block_bytes=4096, create=True)
+        blocks = space.allocate(4096).blocks()
+        assert space.put([b"key"], blocks).all_kept
+
+        def is_served():
+            with contextlib.suppress(holdfast.HoldfastError):
+                return space.get([b"key"], blocks).all_hit
+
+        local.admin.backups.create(tmp_path / "backup")
+        restore(local, tmp_path / "backup", keep_keys=False)
+        wait_for("the refusal", lambda: not is_served(), 30)
+        local.admin.backups.keep_restored_keys()
+        wait_for("the block", is_served, 60)
 
 
 @pytest.fixture

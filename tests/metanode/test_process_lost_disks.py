@@ -267,8 +267,11 @@ def test_an_old_image_answers_no_tenant_until_an_operator_accepts_it(tmp_path):
         with local.connect(timeouts=PATIENT) as client:
             volume = client.volume("data", create=True)
             volume.put("latest", b"first")
+            node.stop()  # The image takes the node for down.
             with paused(member):
                 shutil.copytree(state_of(member), tmp_path / "old")
+            node.start()
+            local.wait_for_nodes(1)
             volume.put("latest", b"second")
             volume.batch.put(FILES)
         wait_for_scans(local, 2_000)

@@ -15,6 +15,7 @@ import numpy.typing as npt
 import structlog
 
 from holdfast_datanode.cluster.assignment import Assignment, assignment_of, bitmap
+from holdfast_datanode.cluster.refused import Refused
 from holdfast_datanode.cluster.tenant_shares import TenantShares
 from holdfast_datanode.native.interface import Serving, SpaceTerms
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
@@ -25,7 +26,6 @@ from holdfast_kvstore.errors import Corrupt, InvalidArgument
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, STANDARD_CLASSES
 from holdfast_kvstore.policies import LIMITS
 from holdfast_proto import meta_pb2
-from holdfast_proto.accounts_pb2 import TENANT_STATE_ACTIVE
 from holdfast_proto.recovery_pb2 import NodeKnowledge, ReportedPool
 
 _parse = lru_cache(maxsize=512)(Redundancy.parse)
@@ -228,8 +228,8 @@ class View:
         self._listeners: list[Callable[[], None]] = []
         self._ticket_keys: list[tuple[int, bytes]] = []
         self._accepts_tickets = True
-        self._refused: tuple[set[int], set[int]] = (set(), set())
-        """The revoked ticket holders, and the tenants that are not active."""
+        self._refused = Refused()
+        self._revocations: tuple[list[int], list[int]] = ([], [])
 
     def withhold_ticket_keys(self) -> None:
         """Makes the node refuse all tickets until `accept_tickets`. Call it before any view."""
@@ -375,13 +375,9 @@ class View:
         self._space_number_max = max(self._space_number_max, last)
 
     def _apply_revocations(self, view: meta_pb2.NodeView) -> None:
-        holders, tenants = self._refused if view.base_version else (set(), set())
-        holders = holders.difference(view.revoked_no_more).union(view.revoked)
-        tenants = tenants.difference(view.tenants_deleted, (it.number for it in view.tenants))
-        tenants |= {it.number for it in view.tenants if it.state != TENANT_STATE_ACTIVE}
-        if (holders, tenants) != self._refused:
-            self._serving.set_revocations(list(holders), list(tenants))
-            self._refused = holders, tenants
+        if (revocations := self._refused.apply(view)) != self._revocations:
+            self._serving.set_revocations(*revocations)
+            self._revocations = revocations
 
     def _apply_tenants(self, view: meta_pb2.NodeView) -> None:
         before = self._tenants

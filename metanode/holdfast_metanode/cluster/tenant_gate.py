@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import Unavailable
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.recovery import KEY_CHOICE, awaits_operator, recovery_of
@@ -37,8 +38,11 @@ class TenantGate:
         now_ms = member.clock.monotonic_ms()
         if member.leadership.look() is not None:
             with member.machine.view() as view:
-                awaited = member.detector.awaited(view.map(), now_ms) if view.bootstrapped() else []
-            self._is_vetted = all(member.detector.heard_from(node.id) for node in awaited)
+                nodes = view.map().nodes if view.bootstrapped() else ()
+            # A node that is down in an old image may be running now.
+            awaited = (it for it in nodes if it.state is not NodeState.OUT)
+            has_waited = now_ms - member.leadership.since_ms > member.config.nodes.down_after_ms
+            self._is_vetted = has_waited or all(member.detector.heard_from(it.id) for it in awaited)
         elif member.host.role_status.leader is None:
             self._led_since_ms = None
         elif self._led_since_ms is None:

@@ -14,7 +14,7 @@ from holdfast_kvstore.cluster.spaces import DURABLE, SpaceSpec
 from holdfast_kvstore.security.tickets import key_id
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.hot_records import DecodedRows
-from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.recovery import awaits_operator, recovery_of
 from holdfast_metanode.state.revocations import revoked_holders
 from holdfast_metanode.state.view import StateView, served_space, tenant_qos
 from holdfast_proto import command_pb2 as records
@@ -121,6 +121,7 @@ class NodeUpdates:
             space_last=new.space_last,
             generation=recovery.generation,
             is_recovering=recovery.is_recovering,
+            are_keys_off=awaits_operator(recovery),
         )
 
 

@@ -93,6 +93,7 @@ def _accept(change: Change) -> None:
     record = _current_recovery(change)
     record.is_accepted = True
     recovery.put_recovery(change.writer, record)
+    change.touch_view()
 
 
 def _finish(change: Change) -> None:
