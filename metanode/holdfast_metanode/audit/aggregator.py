@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import copy
+
 from holdfast_metanode.clock import Clock
 from holdfast_proto import audit_pb2 as audit
 
@@ -16,6 +18,8 @@ audit log, on average."""
 _WAITING_MAX = 8192
 """Once this many records wait in all logs together, new refusals go into summary records."""
 _BATCH_RECORDS = 128
+RETRIED_INTERVAL_MS = 300_000
+"""A refusal that programs retry until it ends gets one record in this time, with its count."""
 _OBJECT = ("volume", "path", "source", "target", "claimed_address")
 _CALLER = ("actor", "key", "subject", "action", "code", "protocol", "address", "gateway", "node")
 _Log = tuple[int, str]
@@ -31,6 +35,20 @@ class Aggregator:
         self._due_ms: dict[_Log, int] = {}
         """The earliest time of each log's next write. The further it lies in the past, the more
         records the log can take in one burst."""
+        self._retried: dict[tuple[object, ...], tuple[int, audit.AuditRecord]] = {}
+        """When the interval of each retried refusal ends, and its repetitions so far."""
+
+    def add_retried(self, record: audit.AuditRecord) -> None:
+        """As `add`, but holds repetitions of the refusal back for `RETRIED_INTERVAL_MS`."""
+        if (
+            found := self._retried.get(identity := (*_identity(record), record.detail))
+        ) is not None:
+            found[1].count += 1
+            return
+        if len(self._retried) < _WAITING_MAX:
+            (repeated := copy(record)).count = 0
+            self._retried[identity] = self._clock.monotonic_ms() + RETRIED_INTERVAL_MS, repeated
+        self.add(record)
 
     def add(self, record: audit.AuditRecord) -> None:
         """Counts `record.count` refusals, or one if that is 0. The caller must not reuse `record`,
@@ -53,6 +71,12 @@ class Aggregator:
     def take(self, *, only_due: bool = True) -> list[audit.AuditRecord]:
         """Removes and returns as many records as fit into one command, oldest log first."""
         now_ms = self._clock.monotonic_ms()
+        for identity, (end_ms, repeated) in list(self._retried.items()):
+            if end_ms > now_ms and only_due:
+                break  # The later ones end later.
+            del self._retried[identity]
+            if repeated.count:
+                self.add(repeated)
         rested_ms = now_ms - BURST_RECORDS * RECORD_INTERVAL_MS
         taken: list[audit.AuditRecord] = []
         for log in list(self._waiting):

@@ -247,19 +247,20 @@ def test_a_tenant_is_deleted_with_all_its_data(small_store, new_tenant, tmp_path
         for name in FEATURES:
             getattr(features, name)(0)
     use_everything(cluster)
+    tenant = cluster.tenant
     neighbor.volume("work", create=True).put("file", b"y" * 5000)
     with pytest.raises(FailedPrecondition):
-        admin.delete_tenant(cluster.tenant)
-    done = run("tenant", "delete", cluster.tenant, "--with-data", stdin="y\n")
+        admin.delete_tenant(tenant)
+    done = run("tenant", "delete", tenant, "--with-data", stdin="y\n")
     assert "with all its spaces, volumes and topics" in done.output
-    assert tenant_named(small_store, cluster.tenant) is None
+    assert tenant_named(small_store, tenant) is None
     with pytest.raises(Unauthenticated):
         cluster.volumes()
     with pytest.raises(NotFound):
-        admin.resume_tenant(cluster.tenant)
+        admin.resume_tenant(tenant)
     assert neighbor.volume("work").get("file") == b"y" * 5000
-    key = admin.create_tenant(cluster.tenant).api_key
-    with holdfast.connect(small_store.address, tenant=cluster.tenant, key=key) as successor:
+    key = admin.create_tenant(tenant).api_key
+    with holdfast.connect(small_store.address, tenant=tenant, key=key) as successor:
         assert not successor.volumes() + successor.topics() + successor.keys.list()
 
 

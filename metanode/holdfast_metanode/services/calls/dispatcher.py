@@ -300,13 +300,13 @@ class Dispatcher:
         if record.actor in ("", "unauthenticated") and not record.subject:
             key_id, _ = split_token(_key_of(call) or "") or ("", "")
             claim(record, record.tenant or call.connection.headers.get(TENANT, ""), key_id)
-        self._count(record)
+        self._count(record, is_retried=error.reason in (Reason.SUSPENDED, Reason.NOT_TRUSTED))
         return record
 
-    def _count(self, record: AuditRecord) -> None:
+    def _count(self, record: AuditRecord, *, is_retried: bool = False) -> None:
         """Queues the record of a call that no command has recorded."""
         with self._member.machine.view() as view:
-            count_event(self._member.refusals, view, record)
+            count_event(self._member.refusals, view, record, is_retried=is_retried)
 
 
 def _begin(connection: Connection) -> AuditCall:

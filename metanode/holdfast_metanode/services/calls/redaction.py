@@ -12,6 +12,7 @@ from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.rights import VolumeRights
+from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _Kind = ns.WriteOperation
@@ -67,6 +68,16 @@ def redact_listed(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
     return volume
 
 
+def redact_error(
+    reader: Reader, caller: Caller, volume_id: int, result: ns.OperationResult
+) -> None:
+    """Names a snapshot in an operation's error as `redact_listed` does."""
+    volume = volume_of_id(reader, volume_id) if caller.key is not None else None
+    if volume and volume.snapshot and caller.rights_in(volume.name).is_for_folders:
+        named = f"{volume.name}@{volume.snapshot}"
+        result.error.message = result.error.message.replace(named, f"{volume.name}@{volume.id}")
+
+
 def require_snapshot_lister(caller: Caller, query: ns.VolumeQuery) -> None:
     """Raises PermissionDenied for a key for folders, unless `redact_listed` is meant for it."""
     rights = caller.rights_in(query.name)
@@ -81,6 +92,9 @@ def redact_results(
     """Redacts the results of a write batch in place, for the caller's access key."""
     by_volume: dict[int, VolumeRights] = {}
     for operation, result in zip(operations, reply.results, strict=False):
+        if result.HasField("error"):
+            for volume_id in filter(None, (operation.volume, operation.source_volume)):
+                redact_error(machine.current().reader, caller, volume_id, result)
         has_entry = operation.kind not in _OWN_RESULTS and result.HasField("entry")
         if not (has_entry or (result.HasField("error") and result.error.code in _TELLING_ERRORS)):
             continue

@@ -27,7 +27,9 @@ def claim(record: audit.AuditRecord, tenant: str, key_id: str) -> None:
     record.actor = "unauthenticated"
 
 
-def count_event(refusals: Aggregator, view: StateView, record: audit.AuditRecord) -> None:
+def count_event(
+    refusals: Aggregator, view: StateView, record: audit.AuditRecord, *, is_retried: bool = False
+) -> None:
     """Completes an audit record and queues it. A successful call's record has no `code`."""
     is_denied = record.code in (Unauthenticated.code, PermissionDenied.code)
     record.outcome = "denied" if is_denied else "failed" if record.code else "done"
@@ -41,7 +43,7 @@ def count_event(refusals: Aggregator, view: StateView, record: audit.AuditRecord
         # The claimed tenant may be a secret that was typed into the wrong field.
         record.detail = record.detail.replace(repr(claimed), "***")
     record.detail = cleaned(record.detail)
-    refusals.add(record)
+    (refusals.add_retried if is_retried else refusals.add)(record)
 
 
 def count_reported(

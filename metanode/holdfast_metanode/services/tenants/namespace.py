@@ -43,6 +43,7 @@ from holdfast_metanode.services.calls.file_audit import count_denied, read_recor
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.recalls import Blockers, recall_and_wait
 from holdfast_metanode.services.calls.redaction import (
+    redact_error,
     redact_listed,
     redact_volume,
     require_snapshot_lister,
@@ -165,6 +166,7 @@ class NamespaceService(NamespaceServicer):
                 if error.reason is Reason.REPAIRING:
                     raise  # Fail the whole call, because clients do not retry single operations.
                 set_error(result, error)
+                redact_error(view.reader, caller, operation.volume, result)
             if left := left - 1:
                 nbytes += result.ByteSize()
                 if nbytes > _READ_BYTES_MAX or reads.work > _READ_WORK_MAX:
