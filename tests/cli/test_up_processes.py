@@ -357,9 +357,9 @@ def test_a_cluster_keeps_its_files_and_its_nodes_until_it_is_deleted(machine: Ma
         machine.run("volume", "create", "datasets")
         machine.run("mv", str(file), "holdfast://datasets/")
         machine.run("down")
-        assert "starting 2 data nodes" in machine.run("up", "--detach")
+        assert "starting 2 data node(s)" in machine.run("up", "--detach")
         assert machine.run("cat", "holdfast://datasets/sales.csv").count("Oslo") == 20_000
     finally:
-        machine.run("down", "--delete")
+        machine.run("down", "--delete", "--yes")
     assert not list(Path(machine.environment["XDG_DATA_HOME"]).glob("holdfast/clusters/*"))
     assert "no local cluster is running" in machine.run("down")

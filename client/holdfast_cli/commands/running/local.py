@@ -18,7 +18,7 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.background import UpProcess
 from holdfast_cli.commands.running import default_cluster
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import path_option
+from holdfast_cli.options import LongYes, confirm_unless, path_option
 from holdfast_cli.output.console import say
 from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_kvstore.text import printable
@@ -42,6 +42,7 @@ def down(
     delete: Annotated[
         bool, typer.Option("--delete", help="Also delete the cluster, with all its data.")
     ] = False,
+    yes: LongYes = False,
 ) -> None:
     """Stop the cluster that `holdfast up` runs on this machine.
 
@@ -56,6 +57,7 @@ def down(
         return
     if delete:
         default_cluster.check_deletable(directory)
+        confirm_unless(yes, f"Delete the cluster in {directory}, with all its data?")
     _stop(directory, deadline)
     if delete:
         default_cluster.delete(directory)
