@@ -45,6 +45,7 @@ from holdfast._volumes.volume import Volume
 from holdfast.errors import (
     HoldfastError,
     InvalidArgument,
+    PermissionDenied,
 )
 from holdfast_kvstore.checks import check_deadline, check_integers, check_lookup_name, check_text
 from holdfast_kvstore.cluster.redundancy import AUTOMATIC
@@ -239,6 +240,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
             record = namespace.change(CREATE_VOLUME, request)
         else:
             record = namespace.call(DESCRIBE_VOLUME, request)
+        if record.hides_usage and (quota_bytes, quota_files) != (None, None):
+            raise PermissionDenied("a key for folders cannot see a volume's quotas: leave them out")
         asked = limits | {"redundancy": request.redundancy or None, "audit": audit}
         stored = {it: getattr(record, it) for it in asked} | {"audit": record.audit or "off"}
         remedy = "change it with `holdfast volume update`"

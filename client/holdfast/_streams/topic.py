@@ -155,12 +155,14 @@ class Topic:
     ) -> Iterator[Record]:
         """Yields the records that a partition has now, from offset `start` to before `end`.
 
-        Raises FailedPrecondition if some of them are deleted before it gets there.
+        Raises FailedPrecondition if some of them are deleted before it gets there. Without
+        `start`, it begins at the oldest record that is left.
         """
         ranges = (info := self.describe()).ranges
         check_integer("partition", partition, 0, len(ranges) - 1)
         offset, last = ranges[partition].start_offset, ranges[partition].end_offset
-        offset, last = max(offset, start or 0), last if end is None else min(last, end)
+        offset = offset if start is None else start
+        last = last if end is None else min(last, end)
         while offset < last:
             (result,) = self._streams.fetch([(self.name, partition, offset, PARTITION_BYTES)])
             check_same_topic(fetched := checked(result), self.name, info.id)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import IO, Any, Unpack
 
 from holdfast._volumes.data.compaction import compact_if_due
@@ -19,7 +20,7 @@ from holdfast._volumes.operations import (
     write_operation,
 )
 from holdfast._volumes.values import Entry, entry_of
-from holdfast.errors import InvalidArgument, NotFound, Unsupported
+from holdfast.errors import InvalidArgument, NotFound, PermissionDenied, Unsupported
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, PATH_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
@@ -266,7 +267,8 @@ class Files:
             source_volume: The volume or snapshot of `source`; by default this one. It must belong
                 to the same tenant. If its redundancy differs, the data is read and written again.
             if_absent, if_match: As for `put`.
-            attributes: As for `put`. By default the mode, owner and metadata are the source's.
+            attributes: As for `put`. By default the metadata is the source's, and so are the mode
+                and owner unless the copy replaces a file.
         """
         operation = write_operation(_Kind.COPY, self._id, path, if_absent, if_match, attributes)
         origin = source_volume or self
@@ -280,6 +282,8 @@ class Files:
             with origin.open(source) as file:
                 old: Entry = file.entry  # type: ignore[attr-defined]
                 kept = Attributes(metadata=old.metadata, mode=old.mode, uid=old.uid, gid=old.gid)
+                with suppress(PermissionDenied):
+                    kept = Attributes(metadata=old.metadata) if self.exists(path) else kept
                 put = write_operation(_Kind.PUT, self._id, path, if_absent, if_match, kept)
                 if operation.attributes.set_metadata:
                     put.attributes.metadata.clear()

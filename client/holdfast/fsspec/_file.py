@@ -87,6 +87,8 @@ class HoldfastFile(Save, AbstractBufferedFile):
             self.save_state.write_error = None
             raise OSError(errno.EIO, "the file was not stored, because a write failed", self.path)
         self.save_state.end(has_succeeded=True)  # This has no effect if `close` was called first.
+        if not (self.autocommit or self.closed):
+            self.save_state.doubt = "it was still open at the end of its transaction"
         with os_errors(self.path):
             self._file.close()
 

@@ -74,6 +74,8 @@ class Item:
     metadata: Mapping[str, str] | None = field(default=None, compare=False)
     """User metadata. Like `headers`, it is set only in a copy from or to a bucket."""
     headers: Mapping[str, str] | None = field(default=None, compare=False)
+    has_content: bool = False
+    """Whether this is a directory into whose key S3 has put content."""
 
 
 class Store(Protocol):

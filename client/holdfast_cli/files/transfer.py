@@ -147,6 +147,9 @@ class Transfer:
             with self.failures.catching(copy.name):
                 copy.destination.begin_directory(copy.result)
                 self._directories.append(copy)
+            if item.has_content:
+                error = InvalidArgument("cannot copy the content that S3 has put into this key")
+                self.failures.add(copy.source.name(item.path), error)
         elif self.overwrite and copy.path.endswith(SAFETENSORS):
             self._weights.append(copy)
             if len(self._weights) == MODEL_FILES_MAX:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -29,7 +30,7 @@ from holdfast_cli.files.store import (
 )
 from holdfast_kvstore.objects.names import encode_path
 from holdfast_kvstore.objects.s3_attributes import xattr_of
-from holdfast_kvstore.objects.weights import SUPERSEDED
+from holdfast_kvstore.objects.weights import AT_EVERY_PATH, SUPERSEDED
 
 _XATTRS = {name: xattr_of(name) for name in HEADERS}
 """The extended attributes in which the S3 gateway keeps the headers."""
@@ -156,17 +157,21 @@ class VolumeStore:
                 self.root + path,
                 source_volume=source.volume,
                 if_absent=not overwrite,
+                mode=item.mode,
                 mtime_ns=item.mtime_ns,
             )
 
     def mark_superseded(self, paths: Sequence[str]) -> None:
-        """Marks those of the files that exist as about to be replaced."""
+        """Marks those of the files that exist as about to be replaced. Their new modification times
+        keep a later `sync` from skipping them."""
         valid = [self.root + path for path in paths if not self._path_error(path)]
         found = self.volume.batch.stat(valid, return_exceptions=True)
         for path, entry in zip(valid, found, strict=True):
             if not isinstance(entry, NotFound):
+                is_linked = isinstance(entry, Entry) and entry.links > 1
+                mark = {SUPERSEDED: path.encode() if is_linked else AT_EVERY_PATH}
                 with suppress(NotFound, PermissionDenied):  # The copy reports a refusal itself.
-                    self.volume.set_attributes(path, xattrs={SUPERSEDED: b"1"})
+                    self.volume.set_attributes(path, xattrs=mark, mtime_ns=time.time_ns())
 
     def set_mode(self, item: Item) -> None:
         self.volume.set_attributes(self.root + item.path, mode=item.mode)
@@ -218,7 +223,8 @@ def _check_utf8(text: str, what: str) -> None:
 
 def _item(path: str, entry: Entry) -> Item:
     size = entry.size if entry.is_file else 0
-    return Item(path, entry.kind, size, entry.mode, entry.mtime_ns, entry.target, entry.etag)
+    item = Item(path, entry.kind, size, entry.mode, entry.mtime_ns, entry.target, entry.etag)
+    return replace(item, has_content=True) if entry.is_dir and entry.size else item
 
 
 def _kept(item: Item) -> Attributes:

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import save
 
+from holdfast import FileRef
 from holdfast.engines.vllm.loader.settings import LoaderSettings
 from holdfast.engines.vllm.loader.stored_model import StoredModel
 from holdfast.engines.vllm.loader.tensor_reader import TensorReader
@@ -323,4 +324,12 @@ def test_a_model_whose_upload_stopped_between_shards_is_refused(
             opened(name=name)
     model.update(quota_bytes=0)
     run(*upload)
+    opened().close()
+
+
+def test_an_upload_leaves_a_model_alone_that_shares_its_files(run, model, opened, tmp_path):
+    (source := tmp_path / "source").mkdir()
+    (source / SHARDS[0]).write_bytes(save(tensors_of(SHARDS[0], seed=1)))
+    model.posix.link(FileRef(f"model/{SHARDS[0]}"), FileRef(SHARDS[0]))
+    run("sync", f"{source}/", f"holdfast://{model.name}/")
     opened().close()

@@ -462,3 +462,12 @@ def test_a_key_that_cannot_read_replaces_nothing_at_a_seek(flash_cluster, client
         assert volume.get("f") == b"good"
         save(b"new")
     assert volume.get("f") == b"New"
+
+
+def test_a_copy_keeps_the_mode_of_the_file_that_it_replaces(volume):
+    volume.put("public", b"new", mode=0o644)
+    volume.put("private", b"old", mode=0o600)
+    assert (volume.copy("public", "private").mode, volume.copy("public", "other").mode) == (
+        0o600,
+        0o644,
+    )

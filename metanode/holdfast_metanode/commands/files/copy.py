@@ -8,13 +8,15 @@ from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace.editor import new_inode
 from holdfast_kvstore.namespace.objects import as_file
 from holdfast_kvstore.namespace.translation import copied_source
-from holdfast_kvstore.namespace.tree import SYMLINK
+from holdfast_kvstore.namespace.tree import FILE, SYMLINK
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
-from holdfast_metanode.commands.files.rules import describe, new_file
+from holdfast_metanode.commands.files.rules import describe, keep_permissions, new_file
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.sites.residency import check_copy
 from holdfast_proto import namespace_pb2 as ns
@@ -39,6 +41,8 @@ def copy(batch: Batch, operation: ops.Copy, result: ns.OperationResult) -> None:
         setattr(inode, field, getattr(source, field))
     if not operation.target.as_object:
         inode.mode, inode.uid, inode.gid = source.mode, source.uid, source.gid
+        if source.kind == FILE:
+            keep_permissions(editor, inode, replaced)
         for field in ("metadata", "tags", "xattrs"):
             getattr(inode, field).update(getattr(source, field))
     rules.set_attributes(inode, operation.attributes)
@@ -57,6 +61,9 @@ def find_source(batch: Batch, operation: ops.FromSource) -> ns.Inode:
     target = batch.editor(operation.target.volume).volume
     tree = batch.tree(operation.source.volume)
     check_copy(batch.writer, tree.volume, target)
+    is_other = batch.change.hot.level >= levels.KEPT_MODES and tree.volume.id != target.id
+    if is_other and catalog.is_importing(batch.writer, tree.volume):
+        raise catalog.unfinished_import(tree.volume)
     path = encode_literal(operation.source.path)
     if operation.target.as_object:
         source = as_file(find_version(tree, path, operation.source.version).inode)

@@ -24,14 +24,21 @@ _KEPT_XATTRS = ("user.", "trusted.")
 def new_file(editor: Editor, target: Target, replaced: Node | None) -> ns.Inode:
     """Returns an empty file, with the attributes that it keeps from the file that it replaces."""
     inode = new_inode(FILE, editor.now_ms)
-    if replaced is None or editor.level < levels.KEPT_MODES:
-        return inode
-    if (old := replaced.inode).kind == FILE and not old.special:
-        inode.mode, inode.uid, inode.gid = old.mode & _KEPT_MODE_BITS, old.uid, old.gid
-        for name in () if target.as_object else old.xattrs:
-            if name.startswith(_KEPT_XATTRS):
-                inode.xattrs[name] = old.xattrs[name]
+    if (old := keep_permissions(editor, inode, replaced)) and not target.as_object:
+        inode.xattrs.update(
+            {it: old.xattrs[it] for it in old.xattrs if it.startswith(_KEPT_XATTRS)}
+        )
     return inode
+
+
+def keep_permissions(editor: Editor, inode: ns.Inode, replaced: Node | None) -> ns.Inode | None:
+    """Gives a file the mode and owner of the one that it replaces. Returns that one, if any."""
+    if replaced is None or editor.level < levels.KEPT_MODES:
+        return None
+    if (old := replaced.inode).kind != FILE or old.special:
+        return None
+    inode.mode, inode.uid, inode.gid = old.mode & _KEPT_MODE_BITS, old.uid, old.gid
+    return old
 
 
 def describe_new(

@@ -25,7 +25,7 @@ from holdfast.errors import (
     InvalidArgument,
     NotFound,
 )
-from holdfast_kvstore.objects.weights import MODEL_FILES_MAX, SAFETENSORS, SUPERSEDED
+from holdfast_kvstore.objects.weights import AT_EVERY_PATH, MODEL_FILES_MAX, SAFETENSORS, SUPERSEDED
 from holdfast_kvstore.runtime.files import sync
 
 _INDEX = ".safetensors.index.json"
@@ -181,7 +181,8 @@ class StoredModel:
         for pinned, info in zip(weights, found, strict=True):
             if isinstance(info, HoldfastError):
                 raise info
-            if SUPERSEDED in info.xattrs or info.etag != pinned.etag:
+            is_superseded = info.xattrs.get(SUPERSEDED) in (AT_EVERY_PATH, pinned.path.encode())
+            if is_superseded or info.etag != pinned.etag:
                 raise FailedPrecondition(
                     f"{self._url.directory} may mix two models, because an upload has not finished "
                     f"replacing {pinned.path!r}: wait for it, or repeat it with `holdfast cp -rf`"
