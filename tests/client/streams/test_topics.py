@@ -110,7 +110,9 @@ def test_groups_continue_where_they_committed_and_show_their_lag(client, new_top
     with pytest.raises(holdfast.FailedPrecondition, match="deleted before they were read"):
         (consumer := topic.consumer(group=group)).poll()
     consumer.skip_missed()
-    assert values(consumer.poll()) == [b"8", b"9"]
+    assert values(consumer.poll()) == values(topic.read(0)) == [b"8", b"9"]
+    with pytest.raises(holdfast.FailedPrecondition):
+        next(topic.read(0, start=7))
     offsets = {(topic.name, 0): (9, "note"), (topic.name, 1): (1, "x" * 5000), (topic.name, 2): 1}
     failed = streams.commit_offsets(group, offsets)
     assert reasons(failed.values()) == ["metadata_too_large", "no_partition"]

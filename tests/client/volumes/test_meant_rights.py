@@ -38,6 +38,11 @@ def test_a_key_for_a_folder_is_told_neither_usage_nor_snapshots(client, volume, 
     denied(folder.snapshots, reader.snapshots, reader.open_snapshots)
     # The maintenance of a table reads older versions through such handles.
     (handle,) = folder.open_snapshots()
+    for call in (lambda: handle.get("team/absent"), lambda: handle.put("team/new", b"")):
+        with pytest.raises(holdfast.HoldfastError) as failure:
+            call()
+        assert "merger" not in failure.value.message
+    denied(lambda: cluster.volume(volume.name, quota_bytes=12_345))
     assert "merger" not in handle.name and not handle.exists("team/a")
     whole = limited(volumes=[volume.name], actions=["list"]).volume(volume.name)
     assert (whole.info().used_bytes, len(whole.snapshots())) == (len(DATA), 1)

@@ -471,3 +471,9 @@ def test_a_copy_keeps_the_mode_of_the_file_that_it_replaces(volume):
         0o600,
         0o644,
     )
+
+
+def test_a_file_that_is_still_open_fails_its_transaction(volume, fs, path):
+    with pytest.raises(OSError, match="still open"), fs.transaction:
+        fs.open(path, "wb").write(b"half")
+    assert volume.get("f") == b"good"

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import fcntl
 import json
 import os
 import signal
@@ -105,6 +106,9 @@ def test_a_snapshot_is_read_only_and_has_metrics_and_sigterm_unmounts(
     with mount as point:
         assert (point / "f").read_bytes() == b"then"
         assert errno_of((point / "g").touch) == errno.EROFS
+        with (point / "f").open("rb") as first, (point / "f").open("rb") as second:
+            fcntl.flock(first, fcntl.LOCK_SH)
+            assert errno_of(fcntl.flock, second, fcntl.LOCK_EX | fcntl.LOCK_NB) == errno.EAGAIN
         address = json.loads(mount.log().splitlines()[0])["listen"]
         with urllib.request.urlopen(f"http://{address}/metrics", timeout=WAIT_S) as scrape:
             assert 'gateway="mount",operation="lookup"' in scrape.read().decode()

@@ -32,3 +32,15 @@ def test_a_flood_on_many_objects_does_not_hide_another_caller():
         aggregator.add(refusal(key="noisy", path=str(number)))
     aggregator.add(refusal(key="quiet", path="secret"))
     assert [record.count for record in aggregator.take() if record.key == "quiet"] == [1]
+
+
+def test_a_refusal_that_is_retried_every_second_takes_few_records_and_loses_no_count():
+    now_ms, records = 0, []
+    aggregator = Aggregator(SimpleNamespace(monotonic_ms=lambda: now_ms, unix_ms=lambda: now_ms))
+    for now_ms in range(0, 3_600_000, 1000):
+        aggregator.add_retried(refusal(key="worker"))
+        records += aggregator.take()
+        assert now_ms or records
+    records += aggregator.take(only_due=False)
+    assert sum(record.count for record in records) == 3600
+    assert len(records) <= 25
