@@ -222,7 +222,7 @@ class Listings:
                 return _UNREACHABLE if is_hidden else entry
 
             entries = [(name, shown(name, entry)) for name, entry in named]
-            if directory.entry.size and not after:
+            if directory.entry.content_bytes and not after:
                 entries.insert(0, (_CONTENT, _UNREACHABLE))
             until = None if following is None else _last_component(following.decode())
             return _Page(after, until, entries, since_s)

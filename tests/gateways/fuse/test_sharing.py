@@ -338,6 +338,7 @@ def test_two_mounts_fill_their_parts_of_a_file_through_memory_maps(shared):
 def test_the_content_of_a_directory_makes_a_move_fail(shared, tmp_path):
     shared.volume.objects.put(shared.prefix + "d/", b"content")
     shared.volume.put(shared.prefix + "d/f", b"x")
+    assert os.listdir(shared.a) == ["d"]
     assert subprocess.run(["mv", shared.a / "d", tmp_path], capture_output=True).returncode
     assert (tmp_path / "d" / "f").read_bytes() == b"x"
     assert shared.volume.stat(shared.prefix + "d/").size == len(b"content")

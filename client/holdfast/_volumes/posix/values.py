@@ -50,6 +50,8 @@ class FileStat(NamedTuple):
     """In the result of an update, the ETag before it. Empty if another update has followed."""
     link_limits: tuple[tuple[str, ...], ...] = ()
     """For a link made or moved by a key with prefixes: that key's read and write prefixes."""
+    content_bytes: int = 0
+    """For a directory: the size of the content that S3 has put into its key."""
 
     @property
     def is_dir(self) -> bool:
@@ -108,6 +110,7 @@ def stat_at(path: str, number: int, inode: ns.Inode, previous_etag: str = "") ->
         inode.implicit,
         previous_etag,
         _link_limits(inode) if target else (),
+        inode.content_bytes,
     )
 
 
