@@ -192,8 +192,8 @@ def test_one_command_revokes_the_keys_that_a_restore_brought_back(tmp_path):
             with holdfast.connect(local.address, tenant=tenant, key=key, timeouts=PATIENT) as it:
                 return list(it.volumes())
 
-        assert volumes(new.token) == volumes(api_key) == []
-        for revoked in (old.token, local.key):
+        assert volumes(api_key) == []
+        for revoked in (old.token, local.key, new.token):  # The restored API key has made `new`.
             with pytest.raises(holdfast.Unauthenticated):
                 volumes(revoked)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -59,6 +60,12 @@ join = ["{local.address.split(",")[0]}"]
     return daemon
 
 
+def is_served(space: holdfast.Space) -> bool:
+    with suppress(holdfast.HoldfastError):
+        return bool(np.all(space.exists(keys(0, COUNT))))
+    return False
+
+
 def voters(local: holdfast.LocalCluster) -> set[int]:
     return {member.id for member in local.admin.status().members if not member.learner}
 
@@ -90,6 +97,7 @@ def test_survivor_that_lagged_carries_the_cluster_on(tmp_path: Path) -> None:
         local.wait_for_nodes(3)
         assert [daemon.pid for daemon in local.data_nodes] == nodes
         local.admin.backups.keep_restored_keys()
+        wait_for("the data nodes to serve", lambda: is_served(kept), 30)
 
         check_blocks(kept, 0, COUNT)
         with local.connect(timeouts=PATIENT) as anew:

@@ -35,20 +35,19 @@ class TenantGate:
         if self._is_vetted:
             return True
         member = self._member
-        now_ms = member.clock.monotonic_ms()
-        if member.leadership.look() is not None:
-            with member.machine.view() as view:
-                nodes = view.map().nodes if view.bootstrapped() else ()
-            # A node that is down in an old image may be running now.
-            awaited = (it for it in nodes if it.state is not NodeState.OUT)
-            has_waited = now_ms - member.leadership.since_ms > member.config.nodes.down_after_ms
-            self._is_vetted = has_waited or all(member.detector.heard_from(it.id) for it in awaited)
-        elif member.host.role_status.leader is None:
+        if member.host.role_status.leader is None:
             self._led_since_ms = None
-        elif self._led_since_ms is None:
+            return False
+        now_ms = member.clock.monotonic_ms()
+        if self._led_since_ms is None:
             self._led_since_ms = now_ms
-        else:  # By now, the leader has heard the nodes, or has given up on them.
-            self._is_vetted = now_ms - self._led_since_ms > member.config.nodes.down_after_ms
+        with member.machine.view() as view:
+            nodes = view.map().nodes if view.bootstrapped() else ()
+        # A node that is down in an old image may be running now. Only the leader hears nodes, so a
+        # follower waits for as long as the leader may take.
+        awaited = (it for it in nodes if it.state is not NodeState.OUT)
+        has_waited = now_ms - self._led_since_ms > member.config.nodes.down_after_ms
+        self._is_vetted = has_waited or all(member.detector.heard_from(it.id) for it in awaited)
         return self._is_vetted
 
     def check(self) -> None:

@@ -198,7 +198,7 @@ def test_the_rules_of_a_key_hold_at_the_other_site(sites, shared, clients):
     rules = [holdfast.LifecycleRule(id=it, prefix=f"{it}/", expire_after_ms=10**12) for it in "ab"]
     shared.home.objects.configure(lifecycle=rules)
     for own, other in ("ab", "ba"):
-        key = clients["us"].keys.create(rules=[f"read prefix={own}/", f"create prefix={own}/new"])
+        key = clients["us"].keys.create(rules=[f"read prefix={own}/", f"create prefix={own}/new*"])
         with connect_as(sites.clusters["us"], key.token) as limited:
             volume = limited.volume(shared.name)
             volume.put(f"{own}/new", DATA[:5000])
