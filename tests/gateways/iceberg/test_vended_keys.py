@@ -168,8 +168,8 @@ def test_a_vended_key_reads_outside_the_table_only_the_files_that_it_names(serve
 
     table = catalog.create_table("db.t", ROWS.schema)
     assert readable(table) == [False] * 4
-    with pytest.raises(iceberg.BadRequestError, match="folders"):
-        table.transaction().set_properties({"holdfast.source-folders": "raw"}).commit_transaction()
+    with pytest.raises(iceberg.BadRequestError, match="32 paths"):
+        table.transaction().set_properties({"holdfast.source-folders": "/raw"}).commit_transaction()
     table.transaction().set_properties({"holdfast.source-folders": "raw/"}).commit_transaction()
     table = catalog.load_table("db.t")
     assert readable(table) == [True, True, True, False]
