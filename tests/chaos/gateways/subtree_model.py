@@ -42,7 +42,7 @@ class Change(NamedTuple):
             case "create":
                 tree[path] = File(file.mode if file else self.mode, b"")
             case "put":
-                tree[path] = File(self.mode, self.data)
+                tree[path] = File(file.mode if file else self.mode, self.data)
             case "append":
                 tree[path] = File(file.mode, file.content + self.data)
             case "chmod":
