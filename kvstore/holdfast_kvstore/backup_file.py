@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument, VersionSkew
+from holdfast_kvstore.runtime.drives import drives_under
 from holdfast_kvstore.runtime.files import sync
 from holdfast_proto.recovery_pb2 import BackupManifest
 
@@ -46,10 +47,13 @@ def created(path: Path, scratch: Path) -> Iterator[BinaryIO]:
     sync(path.parent)
 
 
-def file_system_of(folder: Path) -> str:
-    """Returns a name for the file system of a folder, which differs between machines."""
+def disks_of(folder: Path) -> list[str]:
+    """Returns names for the drives under a folder, or for its file system if sysfs shows no drive.
+    The names differ between machines."""
     boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return f"{boot_id}:{folder.stat().st_dev}"
+    device = folder.stat().st_dev
+    names = sorted(drive.name for drive in drives_under(device)) or [str(device)]
+    return [f"{boot_id}:{name}" for name in names]
 
 
 def verify(file: BinaryIO, path: Path) -> BackupManifest:

@@ -11,12 +11,14 @@ from collections import ChainMap
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import structlog
 import uvloop
 
+from holdfast_kvstore.backup_file import disks_of
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Unavailable
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.allocator import keep_freed_memory
@@ -76,6 +78,7 @@ from holdfast_metanode.server.server import Server
 from holdfast_metanode.services.calls.key_uses import KeyUses
 from holdfast_metanode.services.operators.activity import record_history
 from holdfast_native import EncryptionKey, NativeError, RaftConfig, RaftLog, RaftLogInUseError
+from holdfast_proto.members_pb2 import MemberReport
 
 _LOG = structlog.get_logger("daemon")
 _SWITCH_INTERVAL_S = 0.0005
@@ -173,9 +176,10 @@ class Metanode:
         guard = LogGuard(config.member.id, recovered, self._machine, self._clock, record)
         self._clock.has_history = not guard.is_empty
         guard.is_asking = not guard.is_empty and bool(configured_peers(config))
+        disks = disks_of(config.member.data)
         self._network = PeerNetwork(
             config.member.id, self._peer_addresses, self._channels, self._cluster_id, self._report,
-            raft.snapshot_transfer_ms / 1000, guard.report,
+            raft.snapshot_transfer_ms / 1000, partial(_greeting, guard, disks),
         )  # fmt: skip
         return RaftHost(
             host_config,
@@ -399,6 +403,12 @@ def _write_whole(path: Path, text: str) -> None:
     partial.write_text(text)
     partial.chmod(0o644)  # The address is no secret, and another user may wait for it.
     partial.rename(path)
+
+
+def _greeting(guard: LogGuard, disks: list[str], to: int) -> MemberReport:
+    report = guard.report(to)
+    report.disks.extend(disks)
+    return report
 
 
 async def serve(config: MetanodeConfig) -> None:

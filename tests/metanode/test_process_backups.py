@@ -7,6 +7,7 @@ import json
 import random
 import shutil
 import subprocess
+import tempfile
 import tomllib
 
 import pytest
@@ -17,7 +18,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.metanode.backups import FILES, check_files, cluster, problems, restore, run, used
 from tests.support.metanode.lost_disks import state_of
 from tests.support.patience import PATIENT
-from tests.support.privileges import lacking
+from tests.support.privileges import lacking, require_root
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -270,3 +271,44 @@ def test_backups_leave_a_reserve_and_expired_ones_go_first(tmp_path, small_disk)
         with pytest.raises(holdfast.FailedPrecondition, match="for its log and checkpoints"):
             local.admin.backups.create(tmp_path / "backup")
         assert not local.admin.status().backups
+
+
+def is_beside_metadata(local, path):
+    made = local.admin.backups.create(path)
+    (backup,) = (it for it in local.admin.status().backups if it.id == made.id)
+    return backup.is_beside_metadata
+
+
+@pytest.mark.full
+def test_a_backup_on_the_disk_of_a_follower_does_not_count():
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as disk, cluster(metadata_nodes=3) as local:
+        assert not is_beside_metadata(local, f"{disk}/before.hfb")
+        follower = next(it for it in local.members if it is not local.leader())
+        follower.stop()
+        state = follower.config_path.parent / "state"
+        state.symlink_to(shutil.move(state, f"{disk}/state"))
+        follower.start()
+        local.wait_for_members()
+        wait_for("its greeting", lambda: is_beside_metadata(local, f"{disk}/after.hfb"), 30)
+        assert follower is not local.leader()
+
+
+@pytest.mark.full
+def test_a_backup_on_another_partition_of_the_same_drive_does_not_count(tmp_path):
+    def call(*command):
+        return subprocess.check_output(list(map(str, command)), text=True, timeout=60).strip()
+
+    require_root("mount the partitions of a loop device")
+    sectors, folders = 8 << 20, [tmp_path / "data", tmp_path / "backups"]
+    call("truncate", "--size", 3 * sectors * 512, tmp_path / "image")
+    with contextlib.ExitStack() as stack:
+        drive = call("losetup", "--find", "--show", "--partscan", tmp_path / "image")
+        stack.callback(call, "losetup", "--detach", drive)
+        for number, folder in enumerate(folders, 1):
+            call("addpart", drive, number, number * sectors, sectors)
+            call("mkfs.ext4", "-q", f"{drive}p{number}")
+            call("mount", "--mkdir", f"{drive}p{number}", folder)
+            stack.callback(call, "umount", folder)
+        local = stack.enter_context(cluster(folders[0] / "cluster"))
+        assert is_beside_metadata(local, folders[1] / "same-drive.hfb")
+        assert not is_beside_metadata(local, tmp_path / "other-drive.hfb")

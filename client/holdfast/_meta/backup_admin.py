@@ -40,8 +40,7 @@ class BackupAdmin:
             raise InvalidArgument("a backup can be kept for one second to ten years")
         if not target.parent.is_dir():
             raise InvalidArgument(f"cannot write {target}: {target.parent} is not a directory")
-        file_system = backup_file.file_system_of(target.parent)
-        request = pb.CreateBackupRequest(keep_s=keep_s, file_system=file_system)
+        request = pb.CreateBackupRequest(keep_s=keep_s, disks=backup_file.disks_of(target.parent))
         backup = self._call(methods.CREATE_BACKUP, request)
         try:
             with backup_file.created(target, target.parent) as file:

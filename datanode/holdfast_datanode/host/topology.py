@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import stat
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from holdfast_kvstore.runtime.drives import drives_under
 from holdfast_kvstore.runtime.files import read_value
 
 
@@ -36,7 +36,7 @@ class Topology:
             device = self.device_of(path)
         except OSError:
             return set()
-        return _drives(self.sysfs / f"dev/block/{os.major(device)}:{os.minor(device)}")
+        return drives_under(device, self.sysfs)
 
     def numa_node(self, path: Path) -> int | None:
         """Returns the NUMA node of the drives under `path`, or None unless they all share one."""
@@ -62,15 +62,6 @@ class Topology:
             return min(parse_cores(read_value(file)), default=core), core
 
         return sorted(cores, key=position)
-
-
-def _drives(link: Path) -> set[Path]:
-    if not link.exists():
-        return set()
-    folder = link.resolve()
-    if (folder / "partition").exists():
-        folder = folder.parent
-    return {drive for lower in folder.glob("slaves/*") for drive in _drives(lower)} or {folder}
 
 
 def _numa_files(drive: Path) -> list[Path]:

@@ -113,6 +113,8 @@ class MemberContext:
     peer_addresses: PeerAddresses
     peer_versions: dict[int, str] = field(default_factory=dict, kw_only=True)
     """By member id, the software version that the member sent on its last Raft stream."""
+    peer_disks: dict[int, Sequence[str]] = field(default_factory=dict, kw_only=True)
+    """By member id, the disks that the member named on its last Raft stream."""
     jobs: Jobs = field(default_factory=Jobs, kw_only=True)
     peer_jobs: dict[int, Sequence[JobReport]] = field(default_factory=dict, kw_only=True)
     """By member id, the jobs that the member reported at the last comparison of states."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 
-from holdfast_kvstore.backup_file import file_system_of
+from holdfast_kvstore.backup_file import disks_of
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import levels
@@ -30,7 +31,9 @@ def check_backup_fits(member: MemberContext, folder: Path, copies: int) -> None:
         )
 
 
-def is_beside_metadata(member: MemberContext, file_system: str) -> bool:
-    """Returns whether a backup on `file_system` would be lost with this member's data."""
-    is_same = file_system == file_system_of(member.config.member.data)
-    return is_same and member.has_level(levels.RESTORED_KEYS)
+def is_beside_metadata(member: MemberContext, disks: Iterable[str]) -> bool:
+    """Returns whether a backup on `disks` would be lost with the data of a member."""
+    used = set(disks_of(member.config.member.data))
+    for voter in member.host.status.configuration.voters:
+        used.update(member.peer_disks.get(voter, ()))
+    return not used.isdisjoint(disks) and member.has_level(levels.RESTORED_KEYS)

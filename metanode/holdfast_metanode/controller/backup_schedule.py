@@ -89,8 +89,7 @@ class BackupSchedule:
             await asyncio.to_thread(self._check_room, directory)
             begin = RecoveryCommand(begin_backup_keep_ms=self._settings.keep_s * 1000)
             begin.member = member.config.member.id
-            file_system = backup_file.file_system_of(directory)
-            begin.is_beside_metadata = is_beside_metadata(member, file_system)
+            begin.is_beside_metadata = is_beside_metadata(member, backup_file.disks_of(directory))
             backup = await self._propose(begin)
             taken = datetime.fromtimestamp(backup.created_at_ms / 1000, UTC).strftime(_TIME)
             path = directory / f"holdfast-{cluster}-{taken}-{backup.id}.hfb"
@@ -137,7 +136,7 @@ class BackupSchedule:
         if not member.has_level(levels.RECOVERY):
             advice = f"finish the upgrade, because backups need feature level {levels.RECOVERY}"
         elif sealed and sealed[-1].is_beside_metadata:
-            found += f"; backup {sealed[-1].id} is on its file system, and would be lost with it"
+            found += f"; backup {sealed[-1].id} is on the same disk, and would be lost with it"
             advice = "put `backup.directory` on another disk, or run `holdfast backup create` there"
         elif is_scheduled:
             advice = "see the leader's log, or run `holdfast backup create`"

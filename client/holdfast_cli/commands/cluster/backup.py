@@ -47,7 +47,7 @@ def create(
         path = file.expanduser()
         made = admin.backups.create(path) if keep is None else admin.backups.create(path, keep)
         if any(it.id == made.id and it.is_beside_metadata for it in admin.status().backups):
-            say(f"{file} is on the metadata's own file system, so it does not count as a backup")
+            say(f"{file} is on a disk of the metadata, so it does not count as a backup")
     say(
         f"wrote backup {made.id} to {file} ({human_bytes(made.content_bytes)}); its data is kept "
         f"until {human_time(made.expires_at_ms)}"

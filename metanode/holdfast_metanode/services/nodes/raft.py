@@ -57,6 +57,7 @@ class RaftService(RaftServicer):
             self._check_recipient(batch)
             if batch.HasField("greeting"):
                 self._member.host.guard.hear(batch.greeting)
+                self._member.peer_disks[batch.greeting.id] = tuple(batch.greeting.disks)
             self._member.peer_versions[getattr(batch, "from")] = batch.version
             self._member.host.submit(Received(batch.messages))
             if own and batch.cluster_id and batch.messages:

@@ -48,7 +48,7 @@ class BackupsService(BackupsServicer):
                 raise FailedPrecondition(f"backup {self._copy[0]} is being taken: try again later")
             check_backup_fits(self._member, self._folder.parent, copies=1)
             begin = pb.RecoveryCommand(begin_backup_keep_ms=request.keep_s * 1000)
-            begin.is_beside_metadata = is_beside_metadata(self._member, request.file_system)
+            begin.is_beside_metadata = is_beside_metadata(self._member, request.disks)
             backup = (await self._propose(begin, request)).backup
             if self._copy is None or self._copy[0] != backup.id:
                 copying = asyncio.to_thread(export_state, self._member, backup, self._folder)
