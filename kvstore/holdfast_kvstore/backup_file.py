@@ -13,11 +13,15 @@ from typing import BinaryIO
 from holdfast_kvstore.errors import Corrupt, InvalidArgument, VersionSkew
 from holdfast_kvstore.runtime.drives import drives_under
 from holdfast_kvstore.runtime.files import sync
+from holdfast_kvstore.runtime.mount_table import mount_of
 from holdfast_proto.recovery_pb2 import BackupManifest
 
 _MAGIC = b"HOLDFAST BACKUP\n"
 _VERSION = 1
 _PIECE_BYTES = 1 << 20
+NO_DISK = "none"
+_DISKLESS = (b"tmpfs", b"ramfs", b"overlay")
+"""File systems whose files end with the machine's memory, or with a container."""
 
 
 def header_of(manifest: BackupManifest) -> bytes:
@@ -49,10 +53,18 @@ def created(path: Path, scratch: Path) -> Iterator[BinaryIO]:
 
 def disks_of(folder: Path) -> list[str]:
     """Returns names for the drives under a folder, or for its file system if sysfs shows no drive.
-    The names differ between machines."""
-    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    The names differ between machines, except for NO_DISK."""
     device = folder.stat().st_dev
-    names = sorted(drive.name for drive in drives_under(device)) or [str(device)]
+    name = f"{os.major(device)}:{os.minor(device)}"
+    if (mount := mount_of(folder)) is not None:
+        if mount.kind in _DISKLESS or mount.source.startswith(b"holdfast://"):
+            return [NO_DISK]
+        # Each subvolume of btrfs has a device number of its own, which leads to no drive.
+        name, source = mount.device.decode(), Path(os.fsdecode(mount.source))
+        if source.is_relative_to("/dev") and source.is_block_device():
+            device = source.stat().st_rdev
+    names = sorted(drive.name for drive in drives_under(device)) or [name]
+    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return [f"{boot_id}:{name}" for name in names]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_gateways.runtime.mounts import parse_mounts
+from holdfast_kvstore.runtime.mount_table import parse_mounts
 
 
 def test_escapes_optional_fields_and_an_empty_source_are_parsed():

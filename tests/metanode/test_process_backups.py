@@ -279,36 +279,43 @@ def is_beside_metadata(local, path):
     return backup.is_beside_metadata
 
 
-@pytest.mark.full
-def test_a_backup_on_the_disk_of_a_follower_does_not_count():
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as disk, cluster(metadata_nodes=3) as local:
-        assert not is_beside_metadata(local, f"{disk}/before.hfb")
-        follower = next(it for it in local.members if it is not local.leader())
-        follower.stop()
-        state = follower.config_path.parent / "state"
-        state.symlink_to(shutil.move(state, f"{disk}/state"))
-        follower.start()
-        local.wait_for_members()
-        wait_for("its greeting", lambda: is_beside_metadata(local, f"{disk}/after.hfb"), 30)
-        assert follower is not local.leader()
+@pytest.fixture
+def drive(tmp_path):
+    """Yields the folders at which two partitions of a new drive are mounted."""
 
-
-@pytest.mark.full
-def test_a_backup_on_another_partition_of_the_same_drive_does_not_count(tmp_path):
     def call(*command):
         return subprocess.check_output(list(map(str, command)), text=True, timeout=60).strip()
 
     require_root("mount the partitions of a loop device")
-    sectors, folders = 8 << 20, [tmp_path / "data", tmp_path / "backups"]
+    sectors, folders = 8 << 20, [tmp_path / "first", tmp_path / "second"]
     call("truncate", "--size", 3 * sectors * 512, tmp_path / "image")
     with contextlib.ExitStack() as stack:
-        drive = call("losetup", "--find", "--show", "--partscan", tmp_path / "image")
-        stack.callback(call, "losetup", "--detach", drive)
+        device = call("losetup", "--find", "--show", "--partscan", tmp_path / "image")
+        stack.callback(call, "losetup", "--detach", device)
         for number, folder in enumerate(folders, 1):
-            call("addpart", drive, number, number * sectors, sectors)
-            call("mkfs.ext4", "-q", f"{drive}p{number}")
-            call("mount", "--mkdir", f"{drive}p{number}", folder)
+            folder.mkdir()
+            call("addpart", device, number, number * sectors, sectors)
+            call("mkfs.ext4", "-q", f"{device}p{number}")
+            call("mount", f"{device}p{number}", folder)
             stack.callback(call, "umount", folder)
-        local = stack.enter_context(cluster(folders[0] / "cluster"))
-        assert is_beside_metadata(local, folders[1] / "same-drive.hfb")
-        assert not is_beside_metadata(local, tmp_path / "other-drive.hfb")
+        yield folders
+
+
+@pytest.mark.full
+def test_a_backup_on_any_partition_of_the_drive_of_a_follower_does_not_count(drive):
+    with cluster(metadata_nodes=3) as local:
+        assert not is_beside_metadata(local, drive[1] / "before.hfb")
+        leader = local.leader()
+        follower = next(it for it in local.members if it is not leader)
+        follower.stop()
+        state = follower.config_path.parent / "state"
+        state.symlink_to(shutil.move(state, drive[0] / "state"))
+        follower.start()
+        local.wait_for_members()
+        wait_for("its greeting", lambda: is_beside_metadata(local, drive[1] / "after.hfb"), 30)
+        assert follower is not local.leader()
+
+
+def test_a_backup_in_memory_does_not_count():
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as memory, cluster() as local:
+        assert is_beside_metadata(local, f"{memory}/backup.hfb")

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import random
 import shutil
-import tempfile
+from unittest import mock
 
 import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore import backup_file
 from tests.support.metanode.backups import FILES, check_files, cluster, problems, restore, run, used
 from tests.support.metanode.lost_disks import lose_disks, paused, state_of
 from tests.support.patience import PATIENT
@@ -182,9 +183,9 @@ def test_backups_are_taken_on_schedule_pruned_and_missed(tmp_path):
         local.admin.backups.create(tmp_path / "beside.hfb")
         assert all(it.is_beside_metadata for it in local.admin.status().backups)
         assert "would be lost with it" in run(local, "status")
-        with tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
-            local.admin.backups.create(f"{elsewhere}/backup.hfb")
-            wait_for("no problems", lambda: "backup" not in problems(local), 30)
+        with mock.patch.object(backup_file, "disks_of", return_value=["another machine:sda"]):
+            local.admin.backups.create(tmp_path / "elsewhere.hfb")
+        wait_for("no problems", lambda: "backup" not in problems(local), 30)
         assert (folder / "monday.hfb").exists()
         member.stop()
         restore(local, max(folder.glob("holdfast-*.hfb")))

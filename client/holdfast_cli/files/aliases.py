@@ -13,7 +13,7 @@ from holdfast import Volume
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
 from holdfast_cli.files.locations import Location
 from holdfast_cli.files.store import SCHEME
-from holdfast_gateways.runtime.mounts import OWN_TABLE, parse_mounts
+from holdfast_kvstore.runtime.mount_table import OWN_TABLE, parse_mounts
 
 _LINKS_MAX = 40
 _COMPARED_ENTRIES = 16

@@ -19,7 +19,7 @@ import structlog
 from holdfast_gateways.csi import linux
 from holdfast_gateways.csi.linux import opened
 from holdfast_gateways.csi.mount_point import GUARD, MountPoint, detach
-from holdfast_gateways.runtime.mounts import Mount, parse_mounts
+from holdfast_kvstore.runtime.mount_table import Mount, parse_mounts
 
 _LOG = structlog.get_logger("csi")
 _SELF = Path("/proc/self")

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from holdfast.errors import FailedPrecondition
-from holdfast_gateways.runtime.mounts import OWN_TABLE, parse_mounts
+from holdfast_kvstore.runtime.mount_table import OWN_TABLE, parse_mounts
 
 GUARD = b"holdfast-guard"
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND = 1, 32, 4096

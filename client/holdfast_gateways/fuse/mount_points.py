@@ -22,7 +22,8 @@ from holdfast.errors import (
     NotFound,
     Unsupported,
 )
-from holdfast_gateways.runtime.mounts import FLUSH_XATTR, OWN_TABLE, parse_mounts, xattr_errno
+from holdfast_gateways.runtime.mounts import FLUSH_XATTR, xattr_errno
+from holdfast_kvstore.runtime.mount_table import OWN_TABLE, parse_mounts
 
 SUBTYPE = "holdfast"
 _KINDS = (b"fuse", f"fuse.{SUBTYPE}".encode())

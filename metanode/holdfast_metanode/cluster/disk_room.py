@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from holdfast_kvstore.backup_file import disks_of
+from holdfast_kvstore.backup_file import NO_DISK, disks_of
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import levels
@@ -32,8 +32,8 @@ def check_backup_fits(member: MemberContext, folder: Path, copies: int) -> None:
 
 
 def is_beside_metadata(member: MemberContext, disks: Iterable[str]) -> bool:
-    """Returns whether a backup on `disks` would be lost with the data of a member."""
-    used = set(disks_of(member.config.member.data))
+    """Returns whether a backup on `disks` is on none, or on one with a member's data."""
+    used = {NO_DISK, *disks_of(member.config.member.data)}
     for voter in member.host.status.configuration.voters:
         used.update(member.peer_disks.get(voter, ()))
     return not used.isdisjoint(disks) and member.has_level(levels.RESTORED_KEYS)

@@ -136,7 +136,7 @@ class BackupSchedule:
         if not member.has_level(levels.RECOVERY):
             advice = f"finish the upgrade, because backups need feature level {levels.RECOVERY}"
         elif sealed and sealed[-1].is_beside_metadata:
-            found += f"; backup {sealed[-1].id} is on the same disk, and would be lost with it"
+            found += f"; backup {sealed[-1].id} is on no separate disk, and would be lost with it"
             advice = "put `backup.directory` on another disk, or run `holdfast backup create` there"
         elif is_scheduled:
             advice = "see the leader's log, or run `holdfast backup create`"

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore import backup_file
 from tests.support.fuse.mounts import WAIT_S, Mount, errno_of, python
 from tests.support.rounds import rounds
 
@@ -394,3 +395,7 @@ def test_the_first_access_succeeds_after_another_client_has_changed_the_top_dire
         volume.put("d/f", b"data")
         wait_for("an old view of the change log", lambda: time.monotonic() > read_from_s, WAIT_S)
         assert (point / "d/f").read_bytes() == b"data"
+
+
+def test_a_mount_is_no_disk_for_a_backup(shared):
+    assert backup_file.disks_of(shared.a) == [backup_file.NO_DISK]

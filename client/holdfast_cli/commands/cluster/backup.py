@@ -12,7 +12,7 @@ from holdfast.errors import FailedPrecondition, InvalidArgument
 from holdfast_cli.commands.running.daemons import Config
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, ForceYes, LongYes, confirm_unless
-from holdfast_cli.output.console import counted, human_bytes, human_time, print_listing, say
+from holdfast_cli.output.console import counted, human_bytes, human_time, inform, print_listing, say
 from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.output.scans import show_scan
 from holdfast_kvstore import backup_file
@@ -47,7 +47,7 @@ def create(
         path = file.expanduser()
         made = admin.backups.create(path) if keep is None else admin.backups.create(path, keep)
         if any(it.id == made.id and it.is_beside_metadata for it in admin.status().backups):
-            say(f"{file} is on a disk of the metadata, so it does not count as a backup")
+            say(f"{file} is on no disk apart from the metadata's, so it does not count as a backup")
     say(
         f"wrote backup {made.id} to {file} ({human_bytes(made.content_bytes)}); its data is kept "
         f"until {human_time(made.expires_at_ms)}"
@@ -68,7 +68,7 @@ def list_backups(context: typer.Context, as_json: AsJson = False) -> None:
 
 def _cells(it: BackupRecord) -> tuple[object, ...]:
     place = f"on member {it.member}" if it.member else "downloaded"
-    place += ", on the metadata's disk" * it.is_beside_metadata
+    place += ", on no separate disk" * it.is_beside_metadata
     times = human_time(it.created_at_ms), human_time(it.expires_at_ms)
     return it.id, *times, human_bytes(it.held_bytes), place if it.sealed else "incomplete"
 
@@ -181,7 +181,8 @@ def revoke_keys(context: typer.Context, yes: LongYes = False) -> None:
     Example: [bold]holdfast backup revoke-keys[/]
     """
     confirm_unless(yes, "Revoke the backup's access keys and roles, and replace its API keys?")
-    with connection_of(context).admin() as admin:
+    options = connection_of(context)
+    with options.admin() as admin:
         restored = admin.backups.revoke_restored_keys()
         for tenant in admin.list_tenants():
             if tenant.number <= restored.tenant_last:
@@ -189,6 +190,8 @@ def revoke_keys(context: typer.Context, yes: LongYes = False) -> None:
                 admin.revoke_old_keys(tenant.name)
         if restored.is_recovering:
             admin.backups.keep_restored_keys()
+    if options.key.startswith("file:"):
+        inform(f"{options.key.removeprefix('file:')} may hold a revoked key: put the new one there")
 
 
 def backup_values(backup: BackupRecord) -> dict[str, int]:
