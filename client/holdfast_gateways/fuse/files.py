@@ -287,6 +287,8 @@ class Files:
             handle.failures = handle.file.failures
         if handle.is_writer:
             losses.clear(node.number)
+        if handle.file.lags_far:  # Each change that a mapped page lacks slows down its merge.
+            self._mount.kernel.drop_outdated_pages(node)
 
     def release(self, number: int) -> None:
         """Closes a handle. It commits, because writes to a memory map can come after `flush`."""

@@ -13,21 +13,21 @@ from typing import Any
 
 import structlog
 
-from holdfast import EntryRef, FileStat, FileWrite, LockSession, PinnedFile
-from holdfast.errors import ConditionFailed, Expired, HoldfastError, NotFound
+from holdfast import FileStat, LockSession, PinnedFile
+from holdfast.errors import ConditionFailed, Expired, HoldfastError
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
-from holdfast_gateways.fuse.foreign_changes import ForeignChanges
+from holdfast_gateways.fuse.foreign_changes import ForeignChanges, changed_bytes
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.overlay import Changes
 from holdfast_gateways.fuse.processes import CALLER
 from holdfast_gateways.fuse.protocol import failure, is_stale, number_of, without_set_ids
 from holdfast_gateways.fuse.tree import Node
+from holdfast_gateways.fuse.updates import prepare_update
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.reasons import Reason
 
 _LOG = structlog.get_logger("mount")
-_STAGED_BYTES_MIN = 1 << 20
-"""A range of at least this size is uploaded on its own. Smaller ones go with the commit."""
+_LAG_MAX = 16
 _UPLOADS_MAX = 20
 """How often one commit may upload its data. It uploads again if the data's slice lease has expired,
 for example during an outage, or if pages of a memory map have met another client's change."""
@@ -59,6 +59,7 @@ class OpenFile:
         self._overtaken_at = node.generation
         """The generation that began with the last known change by another client."""
         self._foreign = ForeignChanges(node.generation)
+        self._is_mapped = False
         self.failures = 0
         self.errno = 0
         self.direct_handles = 0
@@ -93,8 +94,12 @@ class OpenFile:
         """Returns a range, which is cut short at the file's end.
 
         Buffered appends are committed first, because their offset is only known after the commit.
+        So are pages of a memory map that lack another client's change, which the commit merges.
         """
-        if any(changes.is_append for changes in self._layers()):
+        with self._lock:
+            self._foreign.note_loaded(start, start + length)
+            is_due = any(it.is_append or self._foreign.is_lacked_by(it) for it in self._layers())
+        if is_due:
             self.commit()
         try:
             return self._read(start, length)
@@ -176,6 +181,11 @@ class OpenFile:
         """Whether the kernel may have pages that lack another client's change."""
         return self.node.cached_generation < self._overtaken_at
 
+    @property
+    def lags_far(self) -> bool:
+        """Whether pages of a memory map may lack many changes of other clients."""
+        return self._is_mapped and self._overtaken_at - self.node.cached_generation > _LAG_MAX
+
     def writers(self) -> set[int]:
         with self._lock:
             return {thread for changes in self._layers() for thread in changes.writers}
@@ -184,10 +194,14 @@ class OpenFile:
         self._lock_for_change(is_append=is_append)
         try:
             start = self.size if is_append else offset
-            _check_size(start + len(data))
+            _check_size(end := start + len(data))
             self._change(is_append=is_append).overlay.write(start, data)
-            if is_mapped and self._pending.mapped_generation is None:
-                self._pending.mapped_generation = self.node.cached_generation
+            if is_mapped:
+                self._is_mapped = True
+                loaded_at = self._foreign.loaded_at(start, end)
+                self._pending.note_mapped(min(loaded_at, self.node.cached_generation))
+            elif not is_append:
+                self._foreign.note_loaded(start, end)
         finally:
             self._lock.release()
         if start != offset:  # The kernel has cached the data at an outdated end of the file.
@@ -291,7 +305,7 @@ class OpenFile:
         content = self._content if is_same else StoredContent(pinned, self._mount.blocks)
         with self._lock:
             old, self._content, overtaken_at = self._content, content, self._overtaken_at
-            self._sending = None if is_written else self._sending
+            written, self._sending = (self._sending, None) if is_written else (None, self._sending)
             self._as_of_s = monotonic() if is_written else since_s
             if self._pending.is_append:
                 overlay = self._pending.overlay
@@ -301,7 +315,7 @@ class OpenFile:
             if self._overtaken_at != overtaken_at and isinstance(old, StoredContent):
                 mapped = [it.mapped_generation for it in self._layers()]
                 oldest = min(it for it in (*mapped, self.node.cached_generation) if it is not None)
-                self._foreign.add(self._overtaken_at, old.pinned, pinned, oldest)
+                self._foreign.add(self._overtaken_at, old.pinned, pinned, written, oldest)
         (pinned if is_same else old).close()
 
     def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> bool:
@@ -406,7 +420,7 @@ class OpenFile:
         for left in reversed(range(_UPLOADS_MAX)):
             try:
                 with ExitStack() as staged:
-                    self._store(changes, staged)
+                    self._store(changes, staged, is_contended=left < _UPLOADS_MAX - 2)
                 return
             except Expired as error:
                 if error.reason in (Reason.LOCKS_LOST, Reason.LEASE_LOST) or not left:
@@ -417,7 +431,7 @@ class OpenFile:
                 since_s, mount = monotonic(), self._mount
                 self._adopt(mount.calls.on_open(mount.posix.open, self.node), since_s)
 
-    def _store(self, changes: Changes, staged: ExitStack) -> None:
+    def _store(self, changes: Changes, staged: ExitStack, *, is_contended: bool) -> None:
         mount, node, overlay = self._mount, self.node, changes.overlay
         if node.is_deleted or node.is_retired:
             raise failure(errno.ESTALE)
@@ -434,42 +448,23 @@ class OpenFile:
                 node.check_version()
                 self._sending = None
             return
-        if (mapped := changes.mapped_generation) is not None:
-            self._foreign.merge_into(overlay.ranges, mapped)
-            changes.mapped_generation = node.generation
-        writes, is_applied = self._writes(changes, staged), False
-
-        def update(file: EntryRef) -> PinnedFile[FileStat]:
-            nonlocal is_applied
-            if is_applied:
-                return mount.posix.open(file)
-            try:
-                return mount.posix.update(
-                    file,
-                    writes,
-                    kept_bytes=overlay.cut,
-                    size_min=0 if changes.is_append else overlay.end,
-                    session=self.fence,
-                    if_match=None if mapped is None else node.etag,
-                    ctime_ns=changes.ctime_ns,
-                    **changes.attributes,
-                )
-            except NotFound as error:
-                is_applied = "applied" in error.details
-                raise
-
+        base = None if changes.mapped_generation is None else self._merge(changes, is_contended)
+        update = prepare_update(mount.posix, node.entry.path, changes, base, self.fence, staged)
         since_s = monotonic()
         self._adopt(mount.calls.on_open(update, node), since_s, is_written=True)
 
-    def _writes(self, changes: Changes, staged: ExitStack) -> list[FileWrite]:
-        writes = []
-        for each in changes.overlay.ranges:
-            data: Any = each.data
-            if data is not None and len(data) >= _STAGED_BYTES_MIN:
-                data = staged.enter_context(self._mount.posix.stage(self.node.entry.path, data))
-            offset = None if changes.is_append else each.start
-            writes.append(FileWrite(offset, data, each.end - each.start))
-        return writes
+    def _merge(self, changes: Changes, is_contended: bool) -> PinnedFile[FileStat] | None:
+        """Brings pages of a memory map up to date. Returns the version that they now depend on."""
+        assert isinstance(self._content, StoredContent) and changes.mapped_generation is not None
+        base = self._content.pinned
+        self._foreign.merge_into(changes.overlay.ranges, changes.mapped_generation)
+        changes.mapped_generation = self.node.generation
+        # Whole pages could lose for ever against a client that keeps writing one of them.
+        if is_contended and (changed := changed_bytes(changes.overlay, base)) is not None:
+            with self._lock:
+                changes.overlay, changes.mapped_generation = changed, None
+            return None
+        return base
 
     def _keep_locally(self, changes: Changes) -> None:
         self._local_content().apply(changes.overlay)

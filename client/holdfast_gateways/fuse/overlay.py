@@ -80,6 +80,10 @@ class Overlay:
         self.cut = size if self.cut is None else min(self.cut, size)
         self.end = size
 
+    def spans(self) -> list[tuple[int, int]]:
+        """Returns the (start, end) of each changed range."""
+        return [(each.start, each.end) for each in self.ranges]
+
     def shift(self, distance: int) -> None:
         """Moves appended data, because the file's end has moved."""
         for each in self.ranges:
@@ -89,7 +93,7 @@ class Overlay:
     def covers(self, start: int, end: int) -> bool:
         """Returns whether a range can be read without the earlier content."""
         end = end if self.cut is None else min(end, self.cut)
-        for each in self._within(start, end):
+        for each in self.within(start, end):
             if each.start <= start:
                 start = each.end
         return start >= end
@@ -100,7 +104,7 @@ class Overlay:
         if self.cut is not None and self.cut < end:
             start = max(offset, self.cut)
             buffer[start - offset :] = bytes(end - start)
-        for each in self._within(offset, end):
+        for each in self.within(offset, end):
             first, last = max(offset, each.start), min(end, each.end)
             buffer[first - offset : last - offset] = (
                 bytes(last - first)
@@ -108,7 +112,8 @@ class Overlay:
                 else each.data[first - each.start : last - each.start]
             )
 
-    def _within(self, start: int, end: int) -> list[Range]:
+    def within(self, start: int, end: int) -> list[Range]:
+        """Returns the changed ranges that overlap a range."""
         first = bisect_right(self.ranges, start, key=_END)
         return self.ranges[first : bisect_left(self.ranges, end, key=_START)]
 
@@ -141,6 +146,11 @@ class Changes:
     mapped_generation: int | None = None
     """If pages of a memory map were written: the oldest `Node.generation` that they may be from."""
     writers: set[int] = field(default_factory=set)
+
+    def note_mapped(self, generation: int) -> None:
+        """Notes that pages of a memory map were written, which are from `generation` or later."""
+        if self.mapped_generation is None or generation < self.mapped_generation:
+            self.mapped_generation = generation
 
     def applied_to(self, entry: FileStat) -> FileStat:
         attributes = {**self.attributes, "ctime_ns": self.ctime_ns}

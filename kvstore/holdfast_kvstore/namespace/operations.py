@@ -239,6 +239,8 @@ class Update(Operation):
     attributes: ns.AttributeUpdate
     ctime_ns: int
     """When a mount accepted the change, or 0."""
+    layout_digest: bytes
+    """If it matches the layout of `ranges`, the file need not match `target.if_match`."""
 
 
 @dataclass(slots=True)

@@ -127,4 +127,5 @@ def read_update(message: _Message, target: Target, context: Context) -> ops.Upda
         message.size_min,
         message.attributes,
         message.ctime_ns,
+        message.layout_digest,
     )

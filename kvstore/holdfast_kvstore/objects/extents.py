@@ -115,3 +115,8 @@ def layout_digest(inline: bytes, extents: Sequence[FileExtent], start: int, end:
     inline = inline[start:end]
     parts = struct.pack("<QQI", start, end, len(inline)) + inline + pack(clip(extents, start, end))
     return hashlib.blake2b(parts, digest_size=16).digest()
+
+
+def joined_digest(digests: Iterable[bytes]) -> bytes:
+    """Returns one digest for the results of `layout_digest` for several ranges."""
+    return hashlib.blake2b(b"".join(digests), digest_size=16).digest()

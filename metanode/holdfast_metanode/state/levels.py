@@ -47,6 +47,8 @@ FUNCTIONS = PROMPTS
 KEPT_MODES = PROMPTS
 """A file that replaces another keeps its mode and owner. Changes of objects that a symbolic link
 would leave without effect are refused."""
+RANGE_CONDITIONS = PROMPTS
+"""An update can depend on the ranges that it writes, instead of on the whole file."""
 REVOCATIONS = PROMPTS
 """Data nodes learn of revoked keys and suspended tenants, and keys and triggers store the API key
 that created them. A key that names only groups covers only topics, and one that only reads topics

@@ -185,3 +185,20 @@ def test_an_inode_number_gives_a_limited_key_no_access(flash_cluster, client, vo
             assert shared.lock(FileRef("secret"), FileLock("shared"))[0] is None
             with pytest.raises(holdfast.PermissionDenied):
                 shared.lock(FileRef("secret"), lock)
+
+
+def test_an_update_can_depend_on_its_ranges_alone(local):
+    posix, ranges = local.posix, [(4096, 8192), (16384, 20480)]
+    file, writes = created(posix), [FileWrite(start, b"m" * 4096) for start, _ in ranges]
+    with posix.update(file, [FileWrite(0, b"." * 30_000)]) as base:
+        condition = {"if_match": base.info.etag, "ranges_id": base.ranges_id(ranges)}
+    posix.update(file, [FileWrite(8192, b"o" * 8192)]).close()
+    with pytest.raises(holdfast.errors.ConditionFailed):
+        posix.update(file, writes, if_match=condition["if_match"])
+    with posix.update(file, writes, **condition) as base:
+        assert base.read(4096, 16384) == b"m" * 4096 + b"o" * 8192 + b"m" * 4096
+        condition = {"if_match": base.info.etag, "ranges_id": base.ranges_id(ranges)}
+    posix.update(file, [FileWrite(20479, b"o")]).close()
+    with pytest.raises(holdfast.errors.ConditionFailed):
+        posix.update(file, writes, **condition)
+    assert local.get("f")[20479:20480] == b"o"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from typing import Any, Generic, TypeVar
 
 from holdfast._closing import Closing
@@ -10,6 +11,7 @@ from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
 from holdfast._volumes.operations import clamped_range
 from holdfast.errors import InvalidArgument
+from holdfast_kvstore.objects.extents import joined_digest, layout_digest
 
 Info = TypeVar("Info")
 
@@ -62,6 +64,11 @@ class PinnedFile(Closing, Generic[Info]):
         # The extents name slices, which are immutable and have random ids.
         sizes = f"{inode.size} {len(inode.inline)} ".encode()
         return hashlib.sha256(sizes + inode.inline + inode.extents).hexdigest()
+
+    def ranges_id(self, ranges: Iterable[tuple[int, int]]) -> bytes:
+        """Like `content_id`, for the ranges (start, end) alone. It ignores the file's size."""
+        inline, extents = self._layout.entry.inode.inline, self._layout.extents
+        return joined_digest(layout_digest(inline, extents, *each) for each in ranges)
 
     def close(self) -> None:
         """Releases the slice lease, so that unreferenced data can be garbage-collected."""

@@ -192,6 +192,7 @@ class Posix:
         size_min: int = 0,
         session: LockSession | None = None,
         if_match: str | None = None,
+        ranges_id: bytes = b"",
         ctime_ns: int = 0,
         **attributes: Unpack[Attributes],
     ) -> PinnedFile[FileStat]:
@@ -205,6 +206,9 @@ class Posix:
             size_min: Afterwards extends a smaller file to this size.
             session: Refuses the update if this session has lost its locks.
             if_match: Raises ConditionFailed unless the file has this ETag.
+            ranges_id: Lets another ETag pass if the written ranges, in ascending order, still have
+                this `PinnedFile.ranges_id`. It is ignored below feature level 11, and may be for
+                a write within the first KiB.
             ctime_ns: When the change was made, if that was before this call. By default, and below
                 feature level 10, the file gets the cluster's time.
             attributes: Are set last. By default, `mtime_ns` is the cluster's time.
@@ -219,7 +223,7 @@ class Posix:
         if size is not None:
             operation.new_size = checked_offset("size", size)
         operation.size_min = checked_offset("size_min", size_min)
-        operation.ctime_ns = ctime_ns
+        operation.ctime_ns, operation.layout_digest = ctime_ns, ranges_id
         return self._update(operation, writes, session)
 
     def _update(

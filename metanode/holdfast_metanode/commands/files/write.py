@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from itertools import pairwise
+
 from holdfast_kvstore.errors import ConditionFailed, FailedPrecondition, InvalidArgument
 from holdfast_kvstore.namespace import files, rules
 from holdfast_kvstore.namespace import operations as ops
@@ -9,9 +12,10 @@ from holdfast_kvstore.namespace.translation import data_of, read_set_attributes,
 from holdfast_kvstore.namespace.tree import SYMLINK, Node
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.limits import RETURNED_EXTENTS_MAX
+from holdfast_kvstore.objects.limits import RANGES_MAX, RETURNED_EXTENTS_MAX
 from holdfast_metanode.commands.files.content import StoredContent, set_extents
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.commands.files.rules import describe, find_target
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.editor import VolumeEditor
@@ -73,7 +77,9 @@ def _write_at(
 def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> None:
     """Applies a mount's changes to a file. The result has the new layout, unless it is large."""
     editor = batch.editor(operation.target.volume)
-    node = rules.find_regular_file(editor, operation.target)
+    is_unchanged = _has_unchanged_ranges(batch, editor, operation)
+    target = replace(operation.target, if_match="") if is_unchanged else operation.target
+    node = rules.find_regular_file(editor, target)
     content = StoredContent(batch, editor, node.inode, result)
     result.previous_etag = node.inode.etag
     files.update(editor, operation, node, content)
@@ -81,6 +87,24 @@ def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> N
     if result.extent_count <= RETURNED_EXTENTS_MAX:
         node.describe(result.entry, with_content=True)
         result.entry.inode.extents = flattened(batch.writer, node.inode.extents)
+
+
+def _has_unchanged_ranges(batch: Batch, editor: VolumeEditor, operation: ops.Update) -> bool:
+    """Returns whether an update's ranges, which must be in order, match its layout digest."""
+    if not (operation.layout_digest and operation.ranges) or editor.level < levels.RANGE_CONDITIONS:
+        return False
+    node = rules.find_regular_file(editor, replace(operation.target, if_match=""))
+    # A match would confirm a guess of the inline bytes.
+    if not rights_of(batch, operation.target.volume).allows(Action.READ, operation.target.path):
+        return False
+    ranges = [(it.offset, it.offset + it.length) for it in operation.ranges[:RANGES_MAX]]
+    if any(end > start for (_, end), (start, _) in pairwise(ranges)):
+        return False
+    rules.check_file_size(ranges[-1][1])
+    inline, extents = node.inode.inline, ExtentTree(batch.writer, node.inode.extents)
+    digests = [layout.layout_digest(inline, extents.between(*it), *it) for it in ranges]
+    editor.tree.lookups += extents.loaded // 4
+    return layout.joined_digest(digests) == operation.layout_digest
 
 
 @declare(

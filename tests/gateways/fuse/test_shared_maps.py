@@ -1,0 +1,129 @@
+"""Two mounts write one page through shared memory maps."""
+
+import contextlib
+import mmap
+import os
+import random
+
+import pytest
+
+from holdfast.local_cluster.waiting import wait_for
+from tests.support.fuse.mounts import WAIT_S, python
+from tests.support.rounds import rounds
+
+RUN_S = 300
+OWN_BYTES = """
+import mmap, random, sys
+path, at, count = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+choose = random.Random(at)
+with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+    for number in range(count):
+        mapped[at + number] = 1
+        if choose.random() < 0.5:
+            mapped.flush()
+    mapped.flush()
+"""
+PARTS = """
+import mmap, random, sys
+path, at, nbytes = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+    data = random.Random(at).randbytes(nbytes)
+    for done in range(0, nbytes, 300_000):
+        mapped[at + done : at + done + 300_000] = data[done : done + 300_000]
+        mapped.flush()
+"""
+TURNS = """
+import fcntl, mmap, sys
+with open(sys.argv[1], "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+    for _ in range(int(sys.argv[2])):
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        mapped[0] ^= 1
+        mapped[1:5] = (int.from_bytes(mapped[1:5]) + 1).to_bytes(4)
+        mapped.flush()
+        fcntl.lockf(file, fcntl.LOCK_UN)
+"""
+
+
+@pytest.fixture
+def stored(shared):
+    """Makes a file of one page, and returns a function that reads it past the mounts."""
+    shared.volume.put(shared.prefix + "f", bytes(4096))
+    return lambda: shared.volume.get(shared.prefix + "f")
+
+
+@contextlib.contextmanager
+def opened(folder):
+    with (folder / "f").open("r+b", 0) as file, mmap.mmap(file.fileno(), 0) as mapped:
+        yield file.fileno(), mapped
+
+
+def run_both(script, first, second):
+    with python(script, *map(str, first)) as one, python(script, *map(str, second)) as other:
+        assert [one.wait(RUN_S), other.wait(RUN_S)] == [0, 0]
+
+
+def test_a_dirty_page_that_is_dropped_comes_back_with_the_others_change(shared, stored):
+    with opened(shared.a) as (other, _), opened(shared.b) as (_, mapped):
+        mapped[100] = 1
+        os.pwrite(other, b"\7", 0)
+        os.fsync(other)
+        # An open drops the outdated page, which hands its old bytes to the mount.
+        with (shared.b / "f").open("rb"):
+            assert mapped[0] == 7
+        for value in (2, 3):
+            mapped[100] = value
+            mapped.flush()
+            assert (stored()[0], stored()[100]) == (7, value)
+
+
+def test_a_map_may_undo_what_its_own_mount_has_written(shared, stored):
+    with opened(shared.a) as (other, _), opened(shared.b) as (own, mapped):
+        assert mapped[0] == 0
+        os.pwrite(own, b"b", 100)
+        os.pwrite(other, b"a", 0)
+        os.fsync(other)
+        os.fsync(own)
+        mapped[100] = 0
+        mapped.flush()
+        wait_for("the other's change", lambda: mapped[:1] == b"a", WAIT_S)
+    assert stored() == b"a" + bytes(4095)
+
+
+def test_random_writes_to_different_bytes_are_all_kept(shared, stored):
+    choose, values = random.Random(1), [0, 0]
+    with opened(shared.a) as (_, first), opened(shared.b) as (_, second):
+        for _ in range(rounds(150, 3000)):
+            side = choose.randrange(2)
+            folder, mapped = ((shared.a, first), (shared.b, second))[side]
+            step = choose.choice(["write", "write", "sync", "open"])
+            if step == "write":
+                assert mapped[side] == values[side]
+                mapped[side] = values[side] = choose.randrange(3)
+            elif step == "sync":
+                mapped.flush()
+                assert stored()[side] == values[side]
+            else:
+                (folder / "f").open("rb").close()
+        first.flush()
+        second.flush()
+    assert list(stored()[:2]) == values
+
+
+def test_programs_that_write_different_bytes_at_the_same_time_lose_none(shared, stored):
+    count = rounds(400, 2000)
+    run_both(OWN_BYTES, (shared.a / "f", 0, count), (shared.b / "f", count, count))
+    assert stored() == (b"\1" * 2 * count).ljust(4096, b"\0")
+
+
+def test_programs_that_fill_their_halves_at_the_same_time_lose_nothing(shared, stored):
+    half = 300_000 * rounds(60, 200)
+    os.truncate(shared.a / "f", 2 * half)
+    run_both(PARTS, (shared.a / "f", 0, half), (shared.b / "f", half, half))
+    is_whole = stored() == random.Random(0).randbytes(half) + random.Random(half).randbytes(half)
+    assert is_whole
+
+
+def test_programs_that_take_turns_under_a_lock_share_bytes(shared, stored):
+    count = rounds(20, 500)
+    run_both(TURNS, (shared.a / "f", count), (shared.b / "f", count))
+    assert stored()[:5] == b"\0" + (2 * count).to_bytes(4)
