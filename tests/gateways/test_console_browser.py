@@ -111,6 +111,28 @@ def test_hostile_names_stay_text_and_fit_a_narrow_window(page, local, cluster):
     assert page.locator("main img").count() == 0
 
 
+def test_live_pages_keep_the_keyboards_place(page, local, cluster):
+    """The hit rate is the whole cluster's, so this comes before other tests that look blocks up."""
+    for number in range(10):
+        local.admin.create_tenant(f"many-{number}")
+    space = cluster.space("model", block_bytes=1 << 16, create=True)
+    blocks = space.allocate(1 << 16).blocks(indices=[0])
+    space.put([b"key"], blocks)
+    log_in(page, admin_token(local))
+    with repeating(lambda: space.match([b"key", b"absent"]) and space.get([b"key"], blocks)):
+        hit_rate = page.get_by_role("group", name="Hit rate")
+        expect(hit_rate).to_contain_text("Of the preceding hour 50 %")
+    hit_rate.press("ArrowLeft")
+    expect(hit_rate.locator(".chart-head")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
+    follow(page, "Tenants")
+    expect(page.get_by_text("many-9")).to_be_visible()
+    page.keyboard.type("/many-")
+    local.admin.create_tenant("many-later")
+    expect(page.get_by_text("many-later")).to_be_visible()
+    page.keyboard.type("3")
+    expect(page.locator("tbody tr")).to_have_text([re.compile("many-3")])
+
+
 def test_the_cache_page_marks_todays_size_and_shows_a_model_as_text(page, local):
     key = local.admin.create_tenant("engines", 2 << 20).api_key
     page.set_viewport_size({"width": 360, "height": 740})
@@ -176,27 +198,6 @@ def test_a_limited_key_is_shown_its_paths_and_is_logged_out_by_revocation(page, 
     follow(page, "Volumes")
     cluster.keys.revoke(key_id)
     expect(page.get_by_role("heading", name="Log in")).to_be_visible()
-
-
-def test_live_pages_keep_the_keyboards_place(page, local, cluster):
-    for number in range(10):
-        local.admin.create_tenant(f"many-{number}")
-    space = cluster.space("model", block_bytes=1 << 16, create=True)
-    blocks = space.allocate(1 << 16).blocks(indices=[0])
-    space.put([b"key"], blocks)
-    log_in(page, admin_token(local))
-    with repeating(lambda: space.match([b"key", b"absent"]) and space.get([b"key"], blocks)):
-        hit_rate = page.get_by_role("group", name="Hit rate")
-        expect(hit_rate).to_contain_text("Of the preceding hour 50 %")
-    hit_rate.press("ArrowLeft")
-    expect(hit_rate.locator(".chart-head")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
-    follow(page, "Tenants")
-    expect(page.get_by_text("many-9")).to_be_visible()
-    page.keyboard.type("/many-")
-    local.admin.create_tenant("many-later")
-    expect(page.get_by_text("many-later")).to_be_visible()
-    page.keyboard.type("3")
-    expect(page.locator("tbody tr")).to_have_text([re.compile("many-3")])
 
 
 def test_failures_show_and_pass(page, local, cluster):
