@@ -243,11 +243,11 @@ class Files:
             file.clear_set_ids()
         self._limit_memory(file, 0)
 
-    def lseek(self, _: FuseRequest, __: Node, number: int, offset: int, whence: int) -> int:
+    def lseek(self, _: FuseRequest, __: Node, number: int, offset: int, finds_hole: bool) -> int:
         ranges, size = self._handle(number).file.data_ranges()
         if not 0 <= offset < size:
             raise failure(errno.ENXIO)
-        if whence == os.SEEK_HOLE:
+        if finds_hole:
             for start, end in ranges:
                 offset = end if start <= offset < end else offset
             return min(offset, size)

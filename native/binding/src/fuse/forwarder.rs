@@ -9,10 +9,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
-    Request, RequestId, TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo, InitFlags, KernelConfig,
+    LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
+    ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, TimeOrNow, Whence,
+    WriteFlags, XattrFlags,
 };
 use pyo3::prelude::*;
 
@@ -70,6 +71,28 @@ fn nanoseconds(time: TimeOrNow) -> i64 {
     }
 }
 
+/// Returns the `st_mode` of a file.
+fn st_mode(kind: FileType, mode: Mode) -> u32 {
+    let kind = match kind {
+        FileType::NamedPipe => libc::S_IFIFO,
+        FileType::CharDevice => libc::S_IFCHR,
+        FileType::BlockDevice => libc::S_IFBLK,
+        FileType::Directory => libc::S_IFDIR,
+        FileType::RegularFile => libc::S_IFREG,
+        FileType::Symlink => libc::S_IFLNK,
+        FileType::Socket => libc::S_IFSOCK,
+    };
+    kind | u32::from(mode.bits())
+}
+
+fn l_type(kind: LockType) -> i32 {
+    match kind {
+        LockType::Read => libc::F_RDLCK,
+        LockType::Write => libc::F_WRLCK,
+        LockType::Unlock => libc::F_UNLCK,
+    }
+}
+
 // Defines the methods that forward an operation to Python. Each entry gives the method's parameters
 // (without the request and the reply), its kind of reply, and the arguments that Python receives. A
 // parameter named `clears` is true if the operation must clear the file's set-ID bits.
@@ -85,6 +108,9 @@ impl Filesystem for Forwarder {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.offer
             .get_or_init(|| (config.kernel_abi().1, config.capabilities().bits()));
+        // A mount that is taken over keeps the request layout that it began with, which for 0.4.0
+        // is the plain one. Parts of a direct write must arrive in order, because it may append.
+        config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT | InitFlags::FUSE_ASYNC_DIO);
         let refused = |what| io::Error::other(format!("FUSE refused the {what}"));
         config
             .add_capabilities(self.capabilities & config.capabilities())
@@ -122,23 +148,21 @@ impl Filesystem for Forwarder {
     forwarded! {
         lookup(parent: INodeNo, name: &OsStr) -> Entry(ReplyEntry) = (parent.0, name.as_bytes());
         getattr(inode: INodeNo, _: Option<FileHandle>) -> Attributes(ReplyAttr) = (inode.0,);
-        setattr(
-            inode: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
-            size: Option<u64>, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>,
-            _: Option<SystemTime>, handle: Option<FileHandle>, _: Option<SystemTime>,
-            _: Option<SystemTime>, _: Option<SystemTime>, _: Option<BsdFileFlags>, clears: bool
-        ) -> Attributes(ReplyAttr) = (
-            inode.0, handle.map(|handle| handle.0), mode, uid, gid, size,
-            atime.map(nanoseconds), mtime.map(nanoseconds), clears,
-        );
+        setattr(inode: INodeNo, new: SetAttr, handle: Option<FileHandle>, clears: bool)
+            -> Attributes(ReplyAttr) = (
+                inode.0, handle.map(|handle| handle.0), new.mode.map(|mode| mode.bits()), new.uid,
+                new.gid, new.size, new.atime.map(nanoseconds), new.mtime.map(nanoseconds), clears,
+            );
         readlink(inode: INodeNo) -> Data(ReplyData) = (inode.0,);
-        mknod(parent: INodeNo, name: &OsStr, mode: u32, _: u32, device: u32, _: Owner)
-            -> Entry(ReplyEntry) = (parent.0, name.as_bytes(), mode, device);
-        mkdir(parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner)
-            -> Entry(ReplyEntry) = (parent.0, name.as_bytes(), mode);
+        mknod(
+            parent: INodeNo, name: &OsStr, kind: FileType, mode: Mode, _: Mode, device: u32,
+            _: Owner, _: &[SecurityContext]
+        ) -> Entry(ReplyEntry) = (parent.0, name.as_bytes(), st_mode(kind, mode), device);
+        mkdir(parent: INodeNo, name: &OsStr, mode: Mode, _: Mode, _: Owner, _: &[SecurityContext])
+            -> Entry(ReplyEntry) = (parent.0, name.as_bytes(), mode.bits());
         unlink(parent: INodeNo, name: &OsStr) -> Empty(ReplyEmpty) = (parent.0, name.as_bytes());
         rmdir(parent: INodeNo, name: &OsStr) -> Empty(ReplyEmpty) = (parent.0, name.as_bytes());
-        symlink(parent: INodeNo, name: &OsStr, target: &Path, _: Owner)
+        symlink(parent: INodeNo, name: &OsStr, target: &Path, _: Owner, _: &[SecurityContext])
             -> Entry(ReplyEntry) = (parent.0, name.as_bytes(), target.as_os_str().as_bytes());
         rename(
             parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr,
@@ -147,8 +171,10 @@ impl Filesystem for Forwarder {
             (parent.0, name.as_bytes(), new_parent.0, new_name.as_bytes(), flags.bits());
         link(inode: INodeNo, parent: INodeNo, name: &OsStr)
             -> Entry(ReplyEntry) = (inode.0, parent.0, name.as_bytes());
-        create(parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, _: bool, _: Owner)
-            -> Create(ReplyCreate) = (parent.0, name.as_bytes(), mode, flags);
+        create(
+            parent: INodeNo, name: &OsStr, mode: Mode, _: Mode, flags: OpenFlags, _: bool, _: Owner,
+            _: &[SecurityContext]
+        ) -> Create(ReplyCreate) = (parent.0, name.as_bytes(), mode.bits(), flags.0);
         open(inode: INodeNo, flags: OpenFlags, clears: bool)
             -> Open(ReplyOpen) = (inode.0, flags.0, clears);
         read(
@@ -169,30 +195,31 @@ impl Filesystem for Forwarder {
             -> Empty(ReplyEmpty) = (inode.0, handle.0, owner.map(|owner| owner.0));
         fsync(inode: INodeNo, handle: FileHandle, _: bool)
             -> Empty(ReplyEmpty) = (inode.0, handle.0);
-        fallocate(inode: INodeNo, handle: FileHandle, offset: u64, length: u64, mode: i32)
-            -> Empty(ReplyEmpty) = (inode.0, handle.0, offset, length, mode);
-        lseek(inode: INodeNo, handle: FileHandle, offset: i64, whence: i32)
-            -> Seek(ReplyLseek) = (inode.0, handle.0, offset, whence);
+        fallocate(inode: INodeNo, handle: FileHandle, offset: u64, length: u64, mode: FallocateFlags)
+            -> Empty(ReplyEmpty) = (inode.0, handle.0, offset, length, mode.bits());
+        lseek(inode: INodeNo, handle: FileHandle, offset: u64, whence: Whence)
+            -> Seek(ReplyLseek) = (inode.0, handle.0, offset, whence == Whence::Hole);
         opendir(inode: INodeNo, _: OpenFlags) -> Open(ReplyOpen) = (inode.0,);
         releasedir(inode: INodeNo, handle: FileHandle, _: OpenFlags)
             -> Empty(ReplyEmpty) = (inode.0, handle.0);
         fsyncdir(inode: INodeNo, _: FileHandle, _: bool) -> Empty(ReplyEmpty) = (inode.0,);
         statfs(inode: INodeNo) -> Statfs(ReplyStatfs) = (inode.0,);
-        setxattr(inode: INodeNo, name: &OsStr, value: &[u8], flags: i32, _: u32)
-            -> Empty(ReplyEmpty) = (inode.0, name.as_bytes(), value, flags);
+        setxattr(inode: INodeNo, name: &OsStr, value: &[u8], flags: XattrFlags, _: u32, _: bool)
+            -> Empty(ReplyEmpty) = (inode.0, name.as_bytes(), value, flags.bits());
         getxattr(inode: INodeNo, name: &OsStr, size: u32)
             -> Xattr(ReplyXattr) = (inode.0, name.as_bytes(), size);
         listxattr(inode: INodeNo, size: u32) -> Xattr(ReplyXattr) = (inode.0, size);
         removexattr(inode: INodeNo, name: &OsStr) -> Empty(ReplyEmpty) = (inode.0, name.as_bytes());
         getlk(
-            inode: INodeNo, _: FileHandle, owner: LockOwner, first: u64, last: u64, kind: i32,
-            _: u32
-        ) -> Lock(ReplyLock) = (inode.0, owner.0, first, last, kind);
+            inode: INodeNo, _: FileHandle, owner: LockOwner, first: u64, last: u64, kind: LockType
+        ) -> Lock(ReplyLock) = (inode.0, owner.0, first, last, l_type(kind));
         setlk(
-            inode: INodeNo, handle: FileHandle, owner: LockOwner, first: u64, last: u64, kind: i32,
-            pid: u32, wait: bool
-        ) -> Empty(ReplyEmpty) = (inode.0, handle.0, owner.0, first, last, kind, pid, wait);
-        flock(inode: INodeNo, handle: FileHandle, owner: LockOwner, kind: i32, pid: u32, wait: bool)
-            -> Empty(ReplyEmpty) = (inode.0, handle.0, owner.0, kind, pid, wait);
+            inode: INodeNo, handle: FileHandle, owner: LockOwner, first: u64, last: u64,
+            kind: LockType, pid: u32, wait: bool
+        ) -> Empty(ReplyEmpty) = (inode.0, handle.0, owner.0, first, last, l_type(kind), pid, wait);
+        flock(
+            inode: INodeNo, handle: FileHandle, owner: LockOwner, kind: LockType, pid: u32,
+            wait: bool
+        ) -> Empty(ReplyEmpty) = (inode.0, handle.0, owner.0, l_type(kind), pid, wait);
     }
 }

@@ -6,9 +6,9 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr,
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockType, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
@@ -114,6 +114,11 @@ impl FuseRequest {
             },
             Reply::Lock(reply) => {
                 let (start, end, kind, pid) = value.extract()?;
+                let kind = match kind {
+                    libc::F_RDLCK => LockType::Read,
+                    libc::F_WRLCK => LockType::Write,
+                    _ => LockType::Unlock,
+                };
                 py.detach(|| reply.locked(start, end, kind, pid));
             }
             Reply::Seek(reply) => reply.offset(value.extract()?),
@@ -154,7 +159,7 @@ fn send_directory(mut reply: ReplyDirectoryPlus, value: &Bound<'_, PyAny>) -> Py
         let (name, next, found): (PyBackedBytes, u64, Bound<'_, PyAny>) = item?.extract()?;
         let (attr, ttl, entry_ttl) = entry(&found)?;
         let name = OsStr::from_bytes(&name);
-        if reply.add_with_ttls(attr.ino, next, name, &ttl, &entry_ttl, &attr, GENERATION) {
+        if reply.add_with_ttls(next, name, &ttl, &entry_ttl, &attr, GENERATION) {
             return Err(PyValueError::new_err("the entries exceed the capacity"));
         }
     }

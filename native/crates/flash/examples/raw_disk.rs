@@ -44,7 +44,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let begun = Instant::now();
     std::thread::scope(|scope| {
         let workers: Vec<_> = memory
-            .chunks_exact_mut(BLOCK_BYTES as usize)
+            .as_chunks_mut::<{ BLOCK_BYTES as usize }>()
+            .0
+            .iter_mut()
             .map(|memory| scope.spawn(|| task.work(memory)))
             .collect();
         let mut ended = workers.into_iter().map(|worker| worker.join());
@@ -61,7 +63,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn filled(bytes: usize) -> PageMemory {
     let mut memory = PageMemory::new(bytes);
     let mut state = 1u64;
-    for word in memory.chunks_exact_mut(8) {
+    for word in memory.as_chunks_mut::<8>().0 {
         state = state.wrapping_mul(0x5851_F42D_4C95_7F2D).wrapping_add(1);
         word.copy_from_slice(&(state ^ (state >> 29)).to_le_bytes());
     }

@@ -31,7 +31,7 @@ impl Overflow {
     pub(crate) fn allocate(&self, location: &Location) -> Option<OverflowBuffer> {
         let take = |free: u64| free.checked_sub(location.buffer_bytes() as u64);
         self.free_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .ok()?;
         Some(OverflowBuffer {
             memory: PageMemory::new(location.buffer_bytes()),

@@ -50,7 +50,7 @@ impl Fold {
     pub(super) fn add<const L: usize>(&mut self, next: &[__m512i; L]) {
         const ADD_ALL_THREE: i32 = 0x96;
         let ahead = _mm512_set4_epi64(AHEAD_HIGH, AHEAD_LOW, AHEAD_HIGH, AHEAD_LOW);
-        for stride in next.chunks_exact(LANES) {
+        for stride in next.as_chunks::<LANES>().0 {
             for (sum, next) in self.lanes.iter_mut().zip(stride) {
                 let low = _mm512_clmulepi64_epi128::<0x00>(*sum, ahead);
                 let high = _mm512_clmulepi64_epi128::<0x11>(*sum, ahead);

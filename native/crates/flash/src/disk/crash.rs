@@ -128,7 +128,7 @@ impl Image {
             // SAFETY: The contract of `Operation::new` keeps this memory valid and unchanged until
             // the completion.
             let bytes = unsafe { std::slice::from_raw_parts(piece.start(), piece.bytes()) };
-            for page in bytes.chunks_exact(PAGE_BYTES) {
+            for page in bytes.as_chunks::<PAGE_BYTES>().0 {
                 self.write_page(at / PAGE_BYTES as u64, page, &mut before);
                 at += PAGE_BYTES as u64;
             }
@@ -166,7 +166,9 @@ impl Image {
         }
         let mut out = vec![0; bytes];
         for (chunk, number) in out
-            .chunks_exact_mut(PAGE_BYTES)
+            .as_chunks_mut::<PAGE_BYTES>()
+            .0
+            .iter_mut()
             .zip(offset / PAGE_BYTES as u64..)
         {
             if let Some(page) = self.pages.get(&number) {

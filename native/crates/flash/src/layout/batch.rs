@@ -96,7 +96,9 @@ pub fn decode_batch(
     }
     version(bytes, WHAT)?;
     let entries = bytes[HEAD_BYTES..needed]
-        .chunks_exact(ENTRY_BYTES)
+        .as_chunks::<ENTRY_BYTES>()
+        .0
+        .iter()
         .map(|bytes| Entry::decode(bytes, geometry))
         .collect::<Result<Vec<_>, _>>()?;
     if head.pages < BatchHead::head_pages(count) || head.pages > geometry.segment_pages() {

@@ -77,7 +77,9 @@ pub fn encode_footer(tail: &FooterTail, entries: &[Entry], out: &mut [u8]) {
     let tail_at = out.len() - HEAD_BYTES;
     let start = tail_at - entries.len() * ENTRY_BYTES;
     for (place, entry) in out[start..tail_at]
-        .chunks_exact_mut(ENTRY_BYTES)
+        .as_chunks_mut::<ENTRY_BYTES>()
+        .0
+        .iter_mut()
         .zip(entries)
     {
         entry.encode(place);
@@ -114,7 +116,9 @@ pub fn decode_footer(
         return Err(LayoutError::Checksum { what: WHAT });
     }
     entries
-        .chunks_exact(ENTRY_BYTES)
+        .as_chunks::<ENTRY_BYTES>()
+        .0
+        .iter()
         .map(|bytes| Entry::decode(bytes, geometry))
         .collect()
 }

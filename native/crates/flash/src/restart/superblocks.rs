@@ -99,7 +99,7 @@ pub fn segment_bytes_of(disk: &mut dyn Disk) -> Option<u64> {
 /// bytes.
 #[must_use]
 pub fn owner_of(head: &[u8]) -> Option<([u8; 16], u64)> {
-    let mut pages = head.chunks_exact(PAGE_BYTES).take(2);
+    let mut pages = head.as_chunks::<PAGE_BYTES>().0.iter().take(2);
     let found = pages.find_map(|page| Superblock::decode(page).ok())?;
     Some((found.cluster, found.node))
 }
@@ -175,7 +175,7 @@ fn create(
         write_all(disk, heads.collect())?;
     }
     let mut pages = PageMemory::new(2 * PAGE_BYTES);
-    for page in pages.chunks_exact_mut(PAGE_BYTES) {
+    for page in pages.as_chunks_mut::<PAGE_BYTES>().0 {
         page.copy_from_slice(&superblock.encode());
     }
     write_all(disk, vec![(0, pages)])?;
@@ -184,7 +184,7 @@ fn create(
 
 fn random_id() -> StoreId {
     let mut id = [0; 16];
-    for half in id.chunks_exact_mut(8) {
+    for half in id.as_chunks_mut::<8>().0 {
         half.copy_from_slice(&random_number().to_le_bytes());
     }
     id

@@ -70,7 +70,8 @@ fn a_late_one_is_not_waited_for_and_never_reaches_the_callers_memory() {
     // A read that waited for the end of a queue pair would never end.
     device.is_slow_to_close = true;
     let target = eventually("a chunk that is late", || {
-        Some(read(&mut device)).filter(|_| !device.held.is_empty())
+        let target = read(&mut device);
+        (!device.held.is_empty()).then_some(target)
     });
     target.fill(7);
     device.release();

@@ -48,7 +48,7 @@ pub fn id(number: u64) -> BlockId {
 pub fn block(number: u64, write_id: u32, block_bytes: u32) -> HeapBlock {
     let mut memory = PageMemory::new(block_bytes as usize);
     let seed = number.wrapping_mul(31).wrapping_add(u64::from(write_id));
-    for (place, bytes) in (0..).zip(memory.chunks_exact_mut(8)) {
+    for (place, bytes) in (0..).zip(memory.as_chunks_mut::<8>().0.iter_mut()) {
         let value = seed.wrapping_add(place).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         bytes.copy_from_slice(&value.to_le_bytes());
     }
