@@ -17,6 +17,7 @@ from holdfast import Gpu, Region, Status
 from holdfast._gpu.cuda_device import CudaStream
 from holdfast._rdma import device as rdma_device
 from holdfast.rdma import open_loopback, usable_ports
+from holdfast_kvstore.runtime import memfd
 from holdfast_native import crc32c
 from ops.soft_roce.cluster import RigCluster, serving_cluster
 from ops.soft_roce.device import RdmaDevice
@@ -137,7 +138,7 @@ def scenario_rdma_device_reach(device: RdmaDevice) -> None:
 
 def scenario_rdma_dma_buf_is_tried_first(device: RdmaDevice) -> None:
     """libibverbs is asked, and refuses: soft-RoCE has no dma-buf, and a memory file is none."""
-    descriptor = os.memfd_create("no dma-buf")
+    descriptor = memfd.create("no dma-buf")
     exported = contextlib.nullcontext((descriptor, 0))
     with (
         open_loopback(usable_ports(device.name)[0]) as pair,

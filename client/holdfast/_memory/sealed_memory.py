@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
-import fcntl
 import logging
 import mmap
 import os
 import weakref
 
 from holdfast.errors import InvalidArgument, Unavailable
+from holdfast_kvstore.runtime import memfd
 from holdfast_kvstore.runtime.memory_room import room_for_memory
 from holdfast_kvstore.runtime.numa import prefer_for_range
 
@@ -33,12 +33,11 @@ class SealedMemory:
         if nbytes < 1:
             raise InvalidArgument(f"cannot allocate {nbytes} bytes: the size must be at least 1")
         _check_available(nbytes)
-        self.descriptor = os.memfd_create("holdfast", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        self.descriptor = memfd.create("holdfast")
         self._close_descriptor = weakref.finalize(self, os.close, self.descriptor)
         try:
             os.ftruncate(self.descriptor, nbytes)
-            seals = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
-            fcntl.fcntl(self.descriptor, fcntl.F_ADD_SEALS, seals)
+            memfd.seal_size(self.descriptor)
             self.map = mmap.mmap(self.descriptor, nbytes)
             if numa_node is not None:
                 self._prefer(numa_node)

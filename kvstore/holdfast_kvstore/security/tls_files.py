@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from holdfast_kvstore.errors import ConfigInvalid
+from holdfast_kvstore.runtime import memfd
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.text import as_utf8
 
@@ -133,6 +134,6 @@ def server_context(alpn: tuple[str, ...], key: bytes, chain: bytes) -> ssl.SSLCo
 
 def load_key_pair(context: ssl.SSLContext, key: bytes, chain: bytes) -> None:
     """Gives `context` a PEM key and chain from memory, although `ssl` reads only files."""
-    with os.fdopen(os.memfd_create("holdfast-tls"), "wb", buffering=0) as file:
+    with os.fdopen(memfd.create("holdfast-tls"), "wb", buffering=0) as file:
         file.write(key + b"\n" + chain)
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

@@ -10,6 +10,7 @@ import holdfast
 from holdfast._memory import cuda_driver
 from holdfast._rdma import device as rdma_device
 from holdfast._rdma.device import register_gpu_memory
+from holdfast_kvstore.runtime import memfd
 
 ADDRESS = 7 * mmap.PAGESIZE + 512
 
@@ -49,7 +50,7 @@ class Driver:
     def cuMemGetHandleForAddressRange(self, handle, address, nbytes, kind, flags):
         assert (self.contexts[-1], kind, flags.value) == ("current", 1, 0)
         if not self.export_status:
-            handle._obj.value = os.memfd_create("dma-buf")
+            handle._obj.value = memfd.create("dma-buf")
             self.exported.append((handle._obj.value, address.value, nbytes.value))
         return self.export_status
 

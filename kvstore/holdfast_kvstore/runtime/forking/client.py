@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from threading import Thread
 
+from holdfast_kvstore.runtime import memfd
 from holdfast_kvstore.runtime.forking.process import (
     MESSAGE_BYTES_MAX,
     ForkedProcess,
@@ -88,7 +89,7 @@ def fork(
             ours, theirs = _socket_pair()
             on_failure.enter_context(ours)
             sending.enter_context(theirs)
-            task_file = sending.enter_context(os.fdopen(os.memfd_create("task"), "w+b"))
+            task_file = sending.enter_context(os.fdopen(memfd.create("task"), "w+b"))
             pickle.dump(task, task_file)
             task_file.seek(0)
             folder = os.open(directory, os.O_PATH | os.O_DIRECTORY)

@@ -1,0 +1,25 @@
+"""Files in memory. Builds of Python for an old glibc, such as conda-forge's, lack these calls."""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import os
+
+_LIBC = ctypes.CDLL(None, use_errno=True)
+_MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
+_F_ADD_SEALS = 1033
+_F_SEAL_SEAL, _F_SEAL_SHRINK, _F_SEAL_GROW = 1, 2, 4
+
+
+def create(name: str) -> int:
+    """Returns the descriptor of a new, empty file. Raises OSError."""
+    descriptor: int = _LIBC.memfd_create(name.encode(), _MFD_CLOEXEC | _MFD_ALLOW_SEALING)
+    if descriptor < 0:
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
+    return descriptor
+
+
+def seal_size(descriptor: int) -> None:
+    """Forbids every later change of the file's size and seals."""
+    fcntl.fcntl(descriptor, _F_ADD_SEALS, _F_SEAL_SHRINK | _F_SEAL_GROW | _F_SEAL_SEAL)
