@@ -4,14 +4,11 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-print-directory --no-builtin-rules
 
-# The distribution's Python comes first, if it has its venv and dev packages. The image runs it,
-# and it is built with optimizations that those of pyenv and similar tools lack.
-HOST_PYTHON ?= $(shell test -e /usr/include/python3.11/Python.h \
-	&& /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null \
-	|| command -v python3.11 || command -v python3)
+HOST_PYTHON ?= python$(file < .python-version)
 VENV := .venv
 BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
+DEBIAN_PYTHON := build/debian-python/bin/python
 PIP := $(PYTHON) -m pip --disable-pip-version-check --quiet
 NATIVE := --manifest-path native/Cargo.toml --locked
 # Tools that run one another (protoc its plugins, maturin cargo) find the locked ones.
@@ -188,13 +185,13 @@ test-engines-core: install engines-vllm  ## the engine cases that CI runs
 
 # RIG= options, as "--only verbs_write", "--guests 2" or "--keep".
 .PHONY: rig rig-core rig-pyverbs
-rig: install  ## RDMA's scenarios in virtual machines with soft-RoCE (RIG=); writes build/rig.json
-	@$(PYTHON) -m ops.soft_roce $(RIG)
+rig: build/debian-python.stamp  ## RDMA's scenarios in virtual machines with soft-RoCE (RIG=); writes build/rig.json
+	@$(DEBIAN_PYTHON) -m ops.soft_roce $(RIG)
 
 rig_core := rdma_conformance rdma_blocks rdma_no_late_bytes rdma_node_killed rdma_hostile_callers
 
-rig-core: install  ## the RDMA scenarios that CI runs
-	@$(PYTHON) -m ops.soft_roce $(rig_core:%=--only %)
+rig-core: build/debian-python.stamp  ## the RDMA scenarios that CI runs
+	@$(DEBIAN_PYTHON) -m ops.soft_roce $(rig_core:%=--only %)
 
 rig-pyverbs: install
 	@$(PYTHON) -m ops.soft_roce --pyverbs 59.0 --out build/rig-pyverbs.json $(RIG)
@@ -274,7 +271,7 @@ lock: build/venv.stamp  ## resolve requirements.lock again (writes)
 # Those of engines, one at a time: lock-vllm and so on.
 .PHONY: $(engines:%=lock-%)
 $(engines:%=lock-%): lock-%: build/venv.stamp
-	@$(PYTHON) ops/engines/lock.py $*
+	@$(PYTHON) -m ops.engines.lock $*
 
 .PHONY: clean
 clean:  ## remove what was built, keep .venv and native/target
@@ -291,9 +288,10 @@ install: build/install.stamp  ## all of it, ready to run
 
 # uv unpacks much faster than pip, but ignores pip's settings. So pip installs if those name an
 # index, or if uv fails. Python compiles a module when it is first imported: most never are.
-build/venv.stamp: requirements.lock
+build/venv.stamp: requirements.lock .python-version
 	@mkdir -p build
-	@test -x $(PYTHON) || { echo "making .venv"; $(HOST_PYTHON) -m venv $(VENV); }
+	@[[ -x $(PYTHON) && "$$($(PYTHON) -V)" = "$$($(HOST_PYTHON) -V)" ]] \
+		|| { echo "making .venv"; $(HOST_PYTHON) -m venv --clear $(VENV); }
 	@echo "installing the locked dependencies"
 	@awk '/^[a-z]/ { is_uv = /^uv==/ } is_uv' requirements.lock >build/uv.lock
 	@$(PIP) install --require-hashes -r build/uv.lock
@@ -317,6 +315,15 @@ build/proto.stamp: build/venv.stamp $(proto_sources) proto/generate.py
 build/install.stamp: build/venv.stamp build/native.stamp build/proto.stamp pyproject.toml \
 		kvstore/holdfast_kvstore/version.py
 	@$(with_native) $(PIP) install --no-deps --no-build-isolation -e .
+	@touch $@
+
+# Debian builds pyverbs only for its own Python, so the rig has an environment of that version.
+build/debian-python.stamp: build/install.stamp
+	@$(BIN)/uv --quiet venv --allow-existing --python /usr/bin/python3 build/debian-python
+	@$(BIN)/uv --quiet pip install --python $(DEBIAN_PYTHON) --require-hashes -r requirements.lock
+	@$(BIN)/uv --quiet pip install --python $(DEBIAN_PYTHON) --no-deps --reinstall build/wheel/*.whl
+	@$(with_native) $(BIN)/uv --quiet pip install --python $(DEBIAN_PYTHON) --no-deps \
+		--no-build-isolation -e .
 	@touch $@
 
 # Tests run the GPU's kernel on the host, which takes a C++ compiler.

@@ -18,16 +18,19 @@ DEBIAN_PACKAGES = (
     *("gcc", "libibverbs-dev", "libnghttp2-dev"),
     *("libnuma1", "librdmacm1", "redis-tools"),
 )
+GCC = ("gcc", "-std=gnu23", "-O2")
 TIMEOUT_S = 900
+PYTHON_VERSION = "3.11"
+"""InfiniStore has no build for the project's own version."""
 
 
 def main() -> None:
     """Installs everything; running it again is harmless."""
     install_missing(DEBIAN_PACKAGES, print)
     uv = (sys.executable, "-m", "uv", "--quiet")
-    _run(*uv, "venv", "--allow-existing", "--python", sys.executable, PEERS)
+    _run(*uv, "venv", "--allow-existing", "--python", PYTHON_VERSION, PEERS)
     _run(*uv, "pip", "sync", "--python", PEERS, "--require-hashes", HERE / "requirements.lock")
-    _run("gcc", "-O2", "-shared", "-fPIC", "-o", PEERS / "verbs_stub.so", HERE / "kv/verbs_stub.c")
+    _run(*GCC, "-shared", "-fPIC", "-o", PEERS / "verbs_stub.so", HERE / "kv/verbs_stub.c")
     server = PEERS / "bin" / "redis-server"
     server.unlink(missing_ok=True)
     # The program chooses its role by the name under which it is started.
@@ -40,7 +43,7 @@ def install_etcd() -> None:
     with tempfile.TemporaryDirectory() as folder:
         _run("dpkg-deb", "--extract", download("etcd-server", Path(folder)), folder)
         shutil.copy(Path(folder, "usr/bin/etcd"), PEERS / "bin")
-    _run("gcc", "-O2", "-o", PEERS / "bin/etcd_load", HERE / "volumes/etcd_load.c", "-lnghttp2")
+    _run(*GCC, "-o", PEERS / "bin/etcd_load", HERE / "volumes/etcd_load.c", "-lnghttp2")
 
 
 def _run(*command: str | Path) -> None:

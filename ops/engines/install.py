@@ -10,6 +10,7 @@ pyproject.toml are declared as an installation would, so that vLLM and fsspec fi
 
 import subprocess
 import sys
+import sysconfig
 import tomllib
 from pathlib import Path
 
@@ -28,9 +29,17 @@ def main() -> int:
     return _install_holdfast(environment)
 
 
+def python_of(name: str) -> str:
+    """Returns the project's version of Python, or that of an engine without a build for it."""
+    own = HERE / f"{name}.python-version"
+    return (own if own.exists() else ROOT / ".python-version").read_text().strip()
+
+
 def _install_locked(name: str, environment: Path) -> int:
-    if not (environment / "bin" / "python").exists():
-        status = _uv("venv", "--python", sys.executable, str(environment))
+    version = python_of(name)
+    if not (environment / "lib" / f"python{version}").exists():
+        python = sys.executable if version == sysconfig.get_python_version() else version
+        status = _uv("venv", "--clear", "--python", python, str(environment))
         if status:
             return status
     lock = HERE / f"{name}.lock"

@@ -1,6 +1,6 @@
 """Resolves ops/engines/NAME.lock: an engine and what Holdfast needs, pinned, with hashes.
 
-    python ops/engines/lock.py NAME [--upgrade]
+    python -m ops.engines.lock NAME [--upgrade]
 
 NAME.in says which engine, NAME-overrides.txt (if there is one) what must be resolved otherwise than
 it asks. A lock names no registry, so that it installs from whichever one is set up.
@@ -10,6 +10,8 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+
+from ops.engines.install import python_of
 
 HERE = Path(__file__).resolve().parent
 
@@ -22,8 +24,8 @@ def main() -> int:
     overrides = HERE / f"{name}-overrides.txt"
     resolver = [
         *(sys.executable, "-m", "uv", "pip", "compile", str(HERE / f"{name}.in"), "-", "--quiet"),
-        *("--python-version", "3.11", "--generate-hashes", "--no-annotate", "--no-header"),
-        *("--no-emit-index-url", "--no-emit-find-links"),
+        *("--python-version", python_of(name), "--generate-hashes", "--no-annotate"),
+        *("--no-header", "--no-emit-index-url", "--no-emit-find-links"),
         *("--output-file", str(HERE / f"{name}.lock")),
         *(["--override", str(overrides)] if overrides.exists() else []),
         *(["--upgrade"] if "--upgrade" in sys.argv else []),

@@ -157,7 +157,7 @@ def _lay_verbs(root: Path) -> None:
     if not any(source.glob(f"*.{built_for}*.so")):
         raise RigError(
             f"pyverbs in {source} is not built for Python {sysconfig.get_python_version()}, which "
-            "runs this: make .venv with Debian's own Python (HOST_PYTHON=/usr/bin/python3)"
+            "runs this: use `make rig`, which runs Debian's own Python"
         )
     shutil.copytree(source, root / _site_packages() / "pyverbs")
     _lay_driver(root, DEBIAN_LIBRARIES / "libibverbs")

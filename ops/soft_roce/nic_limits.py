@@ -39,7 +39,7 @@ def compile_library(nic: Nic, folder: Path) -> Path:
         f"-DSGE_MAX={nic.scatter_entries_max}",
         f"-DHAS_SRQ={int(nic.has_shared_receive_queues)}",
     )
-    options = ("-O1", "-shared", "-fPIC", "-nostdlib", "-fno-stack-protector")
+    options = ("-std=gnu23", "-O1", "-shared", "-fPIC", "-nostdlib", "-fno-stack-protector")
     run(("cc", *options, *limits, "-o", str(library), str(SOURCE)), COMPILE_LIMIT_S)
     return library
 

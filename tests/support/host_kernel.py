@@ -35,7 +35,7 @@ def _compile(folder: Path) -> Path:
     subprocess.run(
         [
             *compiler(),
-            *("-std=c++14", "-O1", "-shared", "-fPIC"),
+            *("-std=c++20", "-O1", "-shared", "-fPIC"),
             *("-Wall", "-Wextra", "-Werror", "-Wno-unknown-pragmas"),
             *(f'-DKERNEL="{SOURCE}"', "-o", str(built), str(HARNESS)),
         ],

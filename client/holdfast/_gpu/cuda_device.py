@@ -100,7 +100,8 @@ class CudaDevice:
         with self.current():
             try:
                 _load_compiler()
-                module = cupy.RawModule(code=_SOURCE.read_text(), options=("--std=c++14",))
+                # This is the newest standard that the compiler of CUDA 12 knows.
+                module = cupy.RawModule(code=_SOURCE.read_text(), options=("--std=c++20",))
                 self.copy_kernel = module.get_function("paged_copy")
                 self.checksum_kernel = module.get_function("paged_sum")
                 # Use a private pool, because memory that is free in CuPy's default pool may still

@@ -26,7 +26,9 @@ class ShiftedClock:
         control, library = folder / "clock", folder / "shifted_clock.so"
         self._control = np.memmap(control, np.int64, "w+", shape=3)
         options = ["-shared", "-fPIC", "-O2", f"-DCONTROL_PATH={json.dumps(str(control))}"]
-        subprocess.run(["cc", *options, "-o", library, _SOURCE, "-ldl"], check=True, timeout=120)
+        subprocess.run(
+            ["cc", "-std=gnu23", *options, "-o", library, _SOURCE, "-ldl"], check=True, timeout=120
+        )
         self.environment = {"LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip()}
 
     @contextmanager

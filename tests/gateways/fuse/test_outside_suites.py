@@ -9,7 +9,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import xml.etree.ElementTree as ET
 
 import pytest
@@ -82,11 +81,11 @@ def run_git_script(script, place, logs):
 
 
 def run_cpython_module(module, place, logs):
-    """Runs a module's tests with this interpreter in `place`, and returns the cases that pass."""
+    """Runs a module's tests with Debian's Python in `place`, and returns the cases that pass."""
     (logs / "test").symlink_to(find("cpython-source") / "Lib/test")
     report = logs / "report.xml"
     options = ("--verbose", f"--tempdir={place}", f"--junit-xml={report}")
-    command = (sys.executable, "-S", "-m", "test", *options, module)
+    command = ("/usr/bin/python3.11", "-S", "-m", "test", *options, module)
     output = run_suite(command, logs, {"TMPDIR": place, "PYTHONPATH": logs}, logs / "output")
     assert report.exists(), f"the interpreter has crashed:\n{output[-5000:]}"
     cases = list(ET.parse(report).iter("testcase"))

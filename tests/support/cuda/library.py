@@ -65,7 +65,7 @@ def compile_library(folder: Path) -> Path:
     subprocess.run(
         [
             *host_kernel.compiler(),
-            *("-std=c++17", "-O2", "-shared", "-fPIC", "-pthread", "-fvisibility=hidden"),
+            *("-std=c++23", "-O2", "-shared", "-fPIC", "-pthread", "-fvisibility=hidden"),
             *("-fno-strict-aliasing", "-Wall", "-Werror", "-Wno-unknown-pragmas"),
             # The rig's guests have no C++ library, and PyTorch must not bind to this copy.
             *("-static-libstdc++", f"-Wl,--version-script={HERE / 'exports.map'}"),
