@@ -64,6 +64,9 @@ def test_every_scheme_stores_whole_prompts_without_a_node(four, spaces, leaves):
         assert space.match(keys(0, PROMPT)) == PROMPT, space.redundancy
         check_blocks(space, 0, PROMPT)
     wait_until_ready(four)
+    # The client tries a node that has failed again only after a backoff.
+    unused = keys(PROMPT, PROMPT)
+    wait_for("the reconnect", lambda: "node_down" not in spaces[0].exists(unused).reasons, WAIT_S)
     for space in spaces:
         check_blocks(space, 0, PROMPT)
     four.data_nodes[1].stop()
