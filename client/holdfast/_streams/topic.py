@@ -10,6 +10,7 @@ from holdfast._streams.consumer import PARTITION_BYTES, Consumer, check_same_top
 from holdfast._streams.streams import Streams
 from holdfast._streams.values import Position, TopicInfo
 from holdfast._volumes.batcher import checked, split_by_size
+from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_kvstore.streams.records import (
@@ -163,8 +164,15 @@ class Topic:
         offset, last = ranges[partition].start_offset, ranges[partition].end_offset
         offset = offset if start is None else start
         last = last if end is None else min(last, end)
+        may_skip = start is None
         while offset < last:
             (result,) = self._streams.fetch([(self.name, partition, offset, PARTITION_BYTES)])
+            if may_skip and isinstance(result, HoldfastError):
+                oldest = int(result.details.get("start_offset", 0))
+                if oldest > offset:  # Records were deleted before the first one was read.
+                    offset = oldest
+                    continue
+            may_skip = False
             check_same_topic(fetched := checked(result), self.name, info.id)
             for record in records_from(fetched, partition, offset):
                 if (record.offset or 0) >= last:  # Offsets can have gaps.

@@ -203,3 +203,14 @@ def test_large_batches_that_share_chunks_are_fetched_whole(client, new_topic):
     found += client.streams.fetch([(topic.name, at, 0, 1 << 20) for at in range(3)])
     read = [value for it in found for value in values(holdfast.decode_batches(it.data))]
     assert read == [written[2], *written]
+
+
+def test_a_read_from_the_oldest_record_outlasts_a_deletion_before_its_first_fetch(
+    new_topic, monkeypatch
+):
+    topic = new_topic()
+    topic.produce_many(Record(b"%d" % number, partition=0) for number in range(3))
+    outdated = topic.describe()
+    topic.delete_records(0, 2)
+    monkeypatch.setattr(type(topic), "describe", lambda _: outdated)
+    assert values(topic.read(0)) == [b"2"]
