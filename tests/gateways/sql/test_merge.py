@@ -143,6 +143,23 @@ def test_a_clause_is_chosen_once_for_each_row(sql):
         sql(far_apart)
 
 
+@pytest.mark.parametrize(
+    ("condition", "left"),
+    [
+        ("m IN (SELECT n FROM t)", [2, 3]),
+        ("m NOT IN (SELECT n FROM t)", [1, 2, 3]),
+        ("m NOT IN (SELECT n FROM t WHERE n > 0)", [1, 3]),
+        ("NOT EXISTS (SELECT 1 FROM t u WHERE u.n = s.m)", [1]),
+    ],
+)
+def test_a_clause_can_have_a_subquery(sql, condition, left):
+    sql("CREATE TABLE t (id INT, n INT)")
+    sql("INSERT INTO t VALUES (1, 1), (2, 2), (3, NULL)")
+    source = "(VALUES (1, 2), (2, 7), (3, NULL)) s (id, m)"
+    sql(f"MERGE INTO t USING {source} ON t.id = s.id WHEN MATCHED AND {condition} THEN DELETE")
+    assert sql("SELECT id FROM t ORDER BY id") == [(it,) for it in left]
+
+
 def test_a_merge_that_fails_leaves_the_table_as_it_was(sql, volume, limited):
     sql("CREATE TABLE t (id INT NOT NULL, n INT)")
     sql("INSERT INTO t VALUES (1, 1)")
@@ -158,7 +175,6 @@ def test_a_merge_that_fails_leaves_the_table_as_it_was(sql, volume, limited):
         f"{matched} THEN UPDATE SET n = id": "several tables have a column 'id'",
         f"{matched} THEN UPDATE SET n = other + 1": "No field named other",
         f"{matched} THEN UPDATE SET n = other(m) + 1": "Invalid function 'other'",
-        f"{matched} AND m IN (SELECT n FROM t) THEN DELETE": "or write a join",
         f"{matched} THEN UPDATE SET m = 1": "no column 'm'",
         f"{matched} THEN UPDATE SET n = 1, N = 2": "twice",
         f"{matched} THEN UPDATE SET s.id = 1": "whole columns",

@@ -11,11 +11,13 @@ import holdfast
 from holdfast.errors import ConfigInvalid
 from holdfast_gateways.sql.worker.probes import FILES, PROBES
 
-IGNORED_SETTING = """
+IGNORED_CORRECTION = """
 import datafusion
-original = datafusion.SessionConfig.set
-datafusion.SessionConfig.set = (
-    lambda self, name, value: self if "window_limits" in name else original(self, name, value)
+original = datafusion.SessionContext.sql
+datafusion.SessionContext.sql = (
+    lambda self, text, *more, **options: original(
+        self, text.replace("to_local_time(", "least("), *more, **options
+    )
 )
 """
 TWO_PARTITIONS = {"datafusion.execution.target_partitions": "2"}
@@ -23,6 +25,15 @@ MERGE_JOINS = TWO_PARTITIONS | {
     "datafusion.optimizer.prefer_hash_join": "false",
     "datafusion.sql_parser.enable_subquery_sort_elimination": "false",
 }
+FIXED = {
+    *("bitwise operators", "NaN in a grouped min", "casts in comparisons", "casts in min and max"),
+    *("rounded decimals", "constants on the left", "merged IN lists", "CASE in a list"),
+    *("seconds of a difference", "negative zero in a list", "nulls in array_has", "zone of now()"),
+    *("filters above a join", "constants in an outer join", "nulls in NOT IN"),
+    *("lead with IGNORE NULLS", "windows that extend another", "LIMIT above a window"),
+    *("fields of structs", "dynamic filters of aggregates", "conditions of merge joins"),
+}
+"""The probes that DataFusion 56 passes alone. They show only that the corrections do no harm."""
 
 
 def passes(context, probe):
@@ -32,8 +43,7 @@ def passes(context, probe):
         return bool(probe.error) and probe.error in str(error)
 
 
-def test_datafusion_alone_fails_each_probe(tmp_path):
-    """One that it passes tests nothing, or tests a correction that can go."""
+def test_datafusion_alone_fails_each_probe_whose_fault_is_not_fixed(tmp_path):
     passed = []
     for name, probe in PROBES.items():
         (directory := tmp_path / name).mkdir()
@@ -43,15 +53,15 @@ def test_datafusion_alone_fails_each_probe(tmp_path):
         context.register_parquet("t", directory)
         if all(passes(context, probe) for _ in range(5)):  # One fault depends on timing.
             passed.append(name)
-    assert not passed, ", ".join(passed)
+    assert set(passed) == FIXED
 
 
 @pytest.mark.process
 @pytest.mark.full
 def test_a_failed_probe_is_named_to_each_caller(tmp_path, monkeypatch):
-    (tmp_path / "sitecustomize.py").write_text(IGNORED_SETTING)
+    (tmp_path / "sitecustomize.py").write_text(IGNORED_CORRECTION)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     with holdfast.local(arena_mib=32, serve=["sql"]) as local, local.connect() as cluster:
         for _ in range(2):
-            with pytest.raises(ConfigInvalid, match=r"probes \(LIMIT above a window\)"):
+            with pytest.raises(ConfigInvalid, match=r"probes \(local time\)"):
                 cluster.sql("SELECT 1")

@@ -195,6 +195,11 @@ def pinned(clock: Expression, now_ns: int, has_distant: bool) -> Expression:
 def at_time_zone(template: str, operands: Sequence[Expression], has_distant: bool) -> Expression:
     """Returns `time AT TIME ZONE zone`, which is an instant with that zone as its label."""
     time, result = operands[0], composed(f"({template})", operands)
+    if _zone(time):
+        # DataFusion would make a local time of an instant. Only a plain time gets the label.
+        plain = composed(f"({template})", [cast(time, pa.timestamp("ns")), *operands[1:]])
+        if plain.type:
+            result = cast(time, plain.type)
     if result.type and (has_distant or Trait.LOCAL_TIME in time.traits):
         local = pa.timestamp("us" if has_distant else "ns", result.type.tz)
         result = cast(without_zone(time), local)

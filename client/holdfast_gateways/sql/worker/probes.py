@@ -1,6 +1,6 @@
 """Checks that each correction of DataFusion still works, before a gateway serves a statement.
 
-A probe is a query that DataFusion alone gets wrong. It returns one value, which must be true.
+A probe is a query that DataFusion alone has got wrong. Its one value must be true.
 """
 
 from __future__ import annotations
