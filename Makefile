@@ -144,9 +144,9 @@ released-surface: install  ## record what the releases offered, for the compatib
 test-aarch64: build/venv.stamp  ## the data node's Rust tests for 64-bit Arm, under qemu-user
 	@$(PYTHON) -m ops.aarch64
 
-# A release, for the rolling upgrade tests. It runs on this environment's dependencies, and is not
-# optimized, because that would take much longer than its tests.
-build/release-%.stamp: | install
+# A release, for the rolling upgrade tests. It runs on Debian's Python with the locked
+# dependencies, and is not optimized, because that would take much longer than its tests.
+build/release-%.stamp: | build/debian-python.stamp
 	@echo "== building the release $*"
 	@mkdir -p build/release-$* && git archive $* | tar --extract --directory build/release-$*
 	@cd build/release-$*/native && CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \

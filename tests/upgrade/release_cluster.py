@@ -24,11 +24,14 @@ from tests.support.processes import ExecutedDaemon
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 180
 BUILD_S = 1800
+_DEBIAN_PYTHON = ROOT / "build/debian-python/bin/python"
 _FOLDERS = ("proto", "kvstore", "datanode", "metanode", "client")
 
 
 def as_release(commit: str, *, is_optimized: bool = False) -> tuple[str, ...]:
     """Returns the prefix of a command that makes Python import a release, which it may build.
+
+    The prefix replaces the command's Python with Debian's, on which the releases were tested.
 
     is_optimized: whether its native module is built as for users, which takes minutes longer.
     """
@@ -37,7 +40,8 @@ def as_release(commit: str, *, is_optimized: bool = False) -> tuple[str, ...]:
     stamp = f"build/{kind}-{commit}.stamp"
     if not (ROOT / stamp).exists():
         subprocess.run(["make", stamp], cwd=ROOT, check=True, timeout=BUILD_S)
-    return "env", "PYTHONPATH=" + os.pathsep.join(str(folder / it) for it in (site, *_FOLDERS))
+    path = os.pathsep.join(str(folder / it) for it in (site, *_FOLDERS))
+    return "env", f"PYTHONPATH={path}", "sh", "-c", 'shift; exec "$0" "$@"', str(_DEBIAN_PYTHON)
 
 
 def runs_release(pid: int) -> bool:

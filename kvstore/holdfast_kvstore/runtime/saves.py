@@ -56,7 +56,8 @@ class SaveState:
             self.doubt = f"it was closed while {type(error).__name__} was being handled"
             handler = error.__traceback__ and error.__traceback__.tb_frame
             is_interrupt = isinstance(error, KeyboardInterrupt | CancelledError)
-            self.has_failed = is_interrupt or "__exit__" in _callers(handler)
+            # Only the handler's own call counts: a wrapper's `close` may use `with` blocks too.
+            self.has_failed = is_interrupt or list(_callers(handler))[-1] == "__exit__"
 
     def refuse(self, outcome: str) -> None:
         """Reports that the file was not stored, by raising unless nobody could catch that.

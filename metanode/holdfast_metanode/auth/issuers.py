@@ -108,8 +108,8 @@ class Issuer:
             if "d" in fields or any(fields.get(name, it) != it for name, it in wanted.items()):
                 continue
             with suppress(jwt.PyJWTError, TypeError, ValueError):
-                key = jwt.PyJWK(fields, algorithm).key
-                if wanted["kty"] != "RSA" or key.key_size >= _RSA_BITS_MIN:
+                key = jwt.PyJWK(fields, algorithm)
+                if wanted["kty"] != "RSA" or key.key.key_size >= _RSA_BITS_MIN:
                     jwt.PyJWS().decode(token, key, [algorithm])
                     return True
         return False

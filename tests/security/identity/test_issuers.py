@@ -88,7 +88,9 @@ def test_many_unknown_keys_cause_one_request(server, issuer):
     assert server.paths.count("/keys") == 1
 
 
-@pytest.mark.parametrize(("algorithm", "key"), [("none", None), ("HS256", "k" * 32)])
+@pytest.mark.parametrize(
+    ("algorithm", "key"), [("none", None), ("HS256", jwt.Key.load("k" * 32, "HS256"))]
+)
 def test_only_public_key_algorithms_are_accepted(server, algorithm, key):
     server.jwk = jwt.get_algorithm_by_name("HS256").to_jwk("k" * 32, as_dict=True)
     with pytest.raises(Unauthenticated, match="algorithm"):

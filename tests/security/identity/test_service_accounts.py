@@ -116,7 +116,7 @@ def test_wrong_tokens_get_nothing(kubernetes, client_with):
     def signed_again(**changes):
         """The API server's own tokens live for at least ten minutes."""
         claims = jwt.decode(good, options={"verify_signature": False}) | changes
-        key = (kubernetes.folder / "key").read_text()
+        key = jwt.Key.load((kubernetes.folder / "key").read_text(), "RS256")
         return jwt.encode(claims, key, "RS256", jwt.get_unverified_header(good))
 
     with client_with(signed_again()) as s3:

@@ -49,7 +49,8 @@ class MockIssuer(ThreadingHTTPServer):
         usual = {"iss": self.url, "aud": "holdfast", "sub": SUBJECT, "exp": int(time.time()) + 900}
         payload = {name: it for name, it in (usual | claims).items() if it is not None}
         data, header = json.dumps(payload).encode(), {"kid": self.jwk["kid"]}
-        self.issued.append(jwt.PyJWS().encode(data, self.key, self.algorithm, header))
+        key = jwt.Key.load(self.key, self.algorithm)
+        self.issued.append(jwt.PyJWS().encode(data, key, self.algorithm, header))
         return self.issued[-1]
 
     def authorize(self, url):
