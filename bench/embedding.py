@@ -44,7 +44,7 @@ class Embedder:
         order = np.argsort([len(self._tokenizer.encode(text).ids) for text in texts], kind="stable")
         for start in range(0, len(texts), _BATCH_TEXTS):
             rows = order[start : start + _BATCH_TEXTS]
-            encoded = self._tokenizer.encode_batch([texts[row] for row in rows])
+            encoded = self._tokenizer.encode_batch([texts[row] for row in rows.tolist()])
             ids = np.array([each.ids for each in encoded], np.int64)
             mask = np.array([each.attention_mask for each in encoded], np.int64)
             inputs = {"input_ids": ids, "attention_mask": mask, "token_type_ids": 0 * ids}

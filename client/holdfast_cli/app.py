@@ -34,7 +34,8 @@ _HELP = (
 
 class _MainGroup(GroupWithGlobalOptions):
     def __init__(self, **settings: Any) -> None:
-        super().__init__(**settings | {"commands": CommandTable()})
+        settings["commands"] = CommandTable()
+        super().__init__(**settings)
 
     def list_commands(self, ctx: object) -> list[str]:
         return list(self.commands)

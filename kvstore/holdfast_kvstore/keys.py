@@ -57,4 +57,5 @@ def groups_of(block_ids: bytes, group_count: int) -> npt.NDArray[np.uint32]:
     low, count = heads & np.uint64(_UINT32_MAX), np.uint64(group_count)
     high = heads >> np.uint64(32)
     # The 64 x 32 bit product is computed in two halves, so that nothing overflows 64 bits.
-    return ((high * count + ((low * count) >> np.uint64(32))) >> np.uint64(32)).astype(np.uint32)
+    groups = (high * count + ((low * count) >> np.uint64(32))) >> np.uint64(32)
+    return np.asarray(groups, np.uint32)

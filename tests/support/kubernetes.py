@@ -12,6 +12,7 @@ import json
 import secrets
 import ssl
 import subprocess
+import urllib.error
 import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
@@ -148,6 +149,9 @@ class Kubernetes:
         try:
             self.request("/readyz")
             self.request("/api/v1/namespaces/default")
+        except urllib.error.HTTPError as error:
+            error.close()
+            return False
         except OSError:
             return False
         return True

@@ -3,6 +3,7 @@
 import os
 import secrets
 import subprocess
+import urllib.error
 import urllib.request
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -57,8 +58,11 @@ class Minio:
 
     def is_ready(self):
         with suppress(OSError):
-            urllib.request.urlopen(f"{self.endpoint}/minio/health/cluster", timeout=5).close()
-            return True
+            try:
+                urllib.request.urlopen(f"{self.endpoint}/minio/health/cluster", timeout=5).close()
+                return True
+            except urllib.error.HTTPError as error:
+                error.close()
         return False
 
 

@@ -148,7 +148,7 @@ def _node(fields: Any, taking: frozenset[int]) -> Node:
         raise Corrupt("cluster map has a node without the fields of version 1")
     if fields[-1] not in _NODE_STATES:
         raise Corrupt(f"cluster map has a node in the unknown state {fields[-1]}")
-    values = [*fields[:-1], NodeState(fields[-1]), fields[0] in taking]
+    values: list[Any] = [*fields[:-1], NodeState(fields[-1]), fields[0] in taking]
     return Node(**dict(zip(_NODE_NAMES, values, strict=True)))
 
 

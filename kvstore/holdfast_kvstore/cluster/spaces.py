@@ -187,6 +187,7 @@ class SpaceSpec:
                 raise Corrupt(f"stored space has no valid field {field.name!r}")
         known = {field.name: values[field.name] for field in fields(cls)}
         try:
-            return cls(**(known | {"redundancy": Redundancy.parse(known["redundancy"])}))
+            known["redundancy"] = Redundancy.parse(known["redundancy"])
+            return cls(**known)
         except InvalidArgument as error:
             raise Corrupt(f"stored space is invalid: {error}") from error

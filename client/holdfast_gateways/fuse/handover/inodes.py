@@ -27,7 +27,8 @@ def saved_stat(entry: FileStat) -> pb.Stat:
 def restored_stat(saved: pb.Stat) -> FileStat:
     """Converts a message from `saved_stat` back to a file's attributes."""
     fields = {name: getattr(saved, name) for name in _STAT_FIELDS}
-    return FileStat(**fields | {"xattrs": dict(saved.xattrs)})
+    fields["xattrs"] = dict(saved.xattrs)
+    return FileStat(**fields)
 
 
 def save_tree(tree: Tree, state: pb.MountState) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import reduce
 from itertools import chain, islice
-from typing import Any
+from typing import Any, cast
 
 import pyarrow as pa
 
@@ -127,7 +127,6 @@ class _Parser:
             raise self._error(f"a row is expected, and {found} is not an object")
         while True:
             try:
-                row: dict[str, Any]
                 row, self._position = self._decode(self._text, self._position)
             except json.JSONDecodeError as error:
                 is_near_end = len(self._text) - error.pos <= _TOKEN_CHARACTERS_MAX
@@ -141,7 +140,7 @@ class _Parser:
             except (ValueError, RecursionError) as error:
                 raise self._error(str(error)) from None
             else:
-                return row
+                return cast(dict[str, Any], row)
 
 
 def _infer(file: OpenFile, options: Mapping[str, str]) -> Shape:
