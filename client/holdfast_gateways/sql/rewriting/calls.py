@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import reduce
+from typing import Any
 
 import pyarrow as pa
 from pyarrow.types import is_floating, is_interval
@@ -69,7 +70,7 @@ class Call:
         self._clauses = clauses_of(node)
         if self._is_aggregate:
             self._scope = replace(scope, prefers_aliases=False, group_keys=frozenset())
-        listed = dict(variant(node["args"])[1] or {}, clauses=[])
+        listed: dict[str, Any] = (variant(node["args"])[1] or {}) | {"clauses": []}
         self._arguments = [bind(it, self._scope) for it in expressions_in(listed)]
         others = self._other_nodes()
         # With DISTINCT, sort keys must equal the arguments, so bind them as plain expressions.
