@@ -249,6 +249,9 @@ class Attributes:
         return _fitted(b"".join(name + b"\0" for name in names if name.startswith(shown)), size)
 
     def setxattr(self, _: FuseRequest, node: Node, name: bytes, value: bytes, flags: int) -> None:
+        if flags == os.XATTR_CREATE | os.XATTR_REPLACE:  # One of the two conditions must fail.
+            self._refresh(node)
+            raise failure(errno.EEXIST if _xattr_name(name) in node.entry.xattrs else errno.ENODATA)
         exist = {os.XATTR_CREATE: False, os.XATTR_REPLACE: True}.get(flags)
         self._store(node, xattrs={_xattr_name(name): value}, xattrs_exist=exist)
 

@@ -68,7 +68,18 @@ class ForeignChanges:
 
     def is_lacked_by(self, changes: Changes) -> bool:
         """Returns whether `changes` has pages of a memory map from before the newest change."""
-        since = changes.mapped_generation
+        return self._is_outdated(changes.mapped_generation)
+
+    def may_join(self, changes: Changes, since: int | None) -> bool:
+        """Returns whether a write may be added to `changes`. `since` is None unless it is mapped.
+
+        A commit merges the same changes into all its ranges. In a range that was written with
+        knowledge of such a change, that would undo the write.
+        """
+        earlier = changes.mapped_generation
+        return since == earlier or not (self._is_outdated(since) or self._is_outdated(earlier))
+
+    def _is_outdated(self, since: int | None) -> bool:
         return since is not None and bool(self._steps) and since < self._steps[-1].generation
 
     def note_loaded(self, start: int, end: int) -> None:
@@ -109,14 +120,14 @@ class ForeignChanges:
 def changed_bytes(overlay: Overlay, version: PinnedFile[FileStat]) -> Overlay | None:
     """Returns an overlay with only the bytes that differ from `version`, which needs no condition.
     Returns None if that does not fit one commit."""
-    if overlay.cut is not None:
-        return None
-    changed = Overlay()
+    changed, truncation = Overlay(), Overlay()
+    changed.cut = truncation.cut = overlay.cut
     for each in overlay.ranges:
         if each.data is None:
             changed.punch(each.start, each.end)
             continue
-        differs = np.frombuffer(each.data, np.uint8) != _read(version, each.start, len(each.data))
+        below = _read(version, each.start, len(each.data), truncation)
+        differs = np.frombuffer(each.data, np.uint8) != below
         edges = np.flatnonzero(np.diff(differs, prepend=False, append=False))
         if len(changed.ranges) + len(edges) // 2 > RANGES_MAX:
             return None

@@ -191,15 +191,17 @@ class OpenFile:
             return {thread for changes in self._layers() for thread in changes.writers}
 
     def write(self, offset: int, data: bytes, *, is_append: bool, is_mapped: bool) -> None:
-        self._lock_for_change(is_append=is_append)
+        with self._lock:
+            loaded_at = self._foreign.loaded_at(offset, offset + len(data)) if is_mapped else None
+        since = None if loaded_at is None else min(loaded_at, self.node.cached_generation)
+        self._lock_for_change(is_append=is_append, since=since)
         try:
             start = self.size if is_append else offset
             _check_size(end := start + len(data))
             self._change(is_append=is_append).overlay.write(start, data)
-            if is_mapped:
+            if since is not None:
                 self._is_mapped = True
-                loaded_at = self._foreign.loaded_at(start, end)
-                self._pending.note_mapped(min(loaded_at, self.node.cached_generation))
+                self._pending.note_mapped(since)
             elif not is_append:
                 self._foreign.note_loaded(start, end)
         finally:
@@ -242,12 +244,14 @@ class OpenFile:
             self.set_attributes({"mode": kept & 0o7777})
             self._mount.kernel.drop_attributes(self.node)
 
-    def _lock_for_change(self, *, is_append: bool = False) -> None:
-        """Acquires `_lock`. It commits first if appends and other changes would be mixed."""
+    def _lock_for_change(self, *, is_append: bool = False, since: int | None = None) -> None:
+        """Acquires `_lock`. It commits first if the change cannot share a commit with the earlier
+        ones. `since` is the generation of a memory map's pages."""
         while True:
             self._lock.acquire()
             pending = self._pending
-            if pending.is_append == is_append or not pending.overlay or self.node.is_deleted:
+            fits = pending.is_append == is_append and self._foreign.may_join(pending, since)
+            if fits or not pending.overlay or self.node.is_deleted:
                 return
             self._lock.release()
             self.commit()

@@ -158,6 +158,8 @@ def test_extended_attributes(shared):
     assert (os.listxattr(second), os.getxattr(second, "user.a")) == (["user.a"], b"\0\xff")
     assert errno_of(os.setxattr, second, "user.a", b"", os.XATTR_CREATE) == errno.EEXIST
     assert errno_of(os.setxattr, second, "user.b", b"", os.XATTR_REPLACE) == errno.ENODATA
+    both = os.XATTR_CREATE | os.XATTR_REPLACE
+    assert errno_of(os.setxattr, second, "user.b", b"", both) == errno.ENODATA
     assert errno_of(os.setxattr, second, "system.posix_acl_access", b"") == errno.EOPNOTSUPP
     os.setxattr(first, "user.b", bytes(65536))
     assert errno_of(os.setxattr, first, "user.c", bytes(65536)) == errno.ENOSPC

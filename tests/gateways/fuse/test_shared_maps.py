@@ -1,6 +1,7 @@
 """Two mounts write one page through shared memory maps."""
 
 import contextlib
+import fcntl
 import mmap
 import os
 import random
@@ -22,6 +23,14 @@ with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         if choose.random() < 0.5:
             mapped.flush()
     mapped.flush()
+"""
+BUSY = """
+import os, sys
+descriptor = os.open(sys.argv[1], os.O_RDWR)
+print("writing")
+for number in range(100_000):
+    os.pwrite(descriptor, bytes([number % 256]), 100)
+    os.fsync(descriptor)
 """
 PARTS = """
 import mmap, random, sys
@@ -87,6 +96,30 @@ def test_a_map_may_undo_what_its_own_mount_has_written(shared, stored):
         mapped.flush()
         wait_for("the other's change", lambda: mapped[:1] == b"a", WAIT_S)
     assert stored() == b"a" + bytes(4095)
+
+
+@pytest.mark.parametrize("value", [0, 2])
+def test_a_write_under_a_lock_is_kept_beside_an_older_dirty_page(shared, stored, value):
+    os.truncate(shared.a / "f", 3 * 4096)
+    with opened(shared.a) as (own, mapped):
+        mapped[8192] = 7
+        with opened(shared.b) as (other, _):
+            fcntl.lockf(other, fcntl.LOCK_EX)
+            os.pwrite(other, b"\1", 0)
+        fcntl.lockf(own, fcntl.LOCK_EX)
+        os.pwrite(own, bytes([value]), 0)
+        os.fsync(own)
+    assert (stored()[0], stored()[8192]) == (value, 7)
+
+
+def test_a_map_that_grows_its_file_gets_past_a_busy_writer_of_its_page(shared, stored):
+    with python(BUSY, str(shared.b / "f")) as busy, opened(shared.a) as (own, mapped):
+        assert busy.stdout.readline() == "writing\n"
+        for number in range(1, 6):
+            mapped[0] = number
+            os.ftruncate(own, 4096 * (1 + number))
+            mapped.flush()
+            assert (stored()[0], len(stored())) == (number, 4096 * (1 + number))
 
 
 def test_random_writes_to_different_bytes_are_all_kept(shared, stored):
