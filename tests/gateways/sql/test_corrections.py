@@ -122,3 +122,12 @@ def test_lag_and_lead_skip_nulls_beside_the_reverse_order(sql):
     query = f"SELECT {items}, min(i) OVER (ORDER BY i DESC) FROM {rows} WINDOW w AS (ORDER BY i)"
     back, ahead, _ = zip(*sql(f"{query} ORDER BY i"), strict=True)
     assert (back, ahead) == ((None, None, 1, 1, 1, 2, 5, 6), (5, 6, 6, 6, 7, 8, None, None))
+
+
+def test_an_instant_of_any_year_can_be_shown_in_a_zone_that_exists(sql):
+    sql("CREATE TABLE far (t TIMESTAMPTZ)")
+    sql("INSERT INTO far VALUES (TIMESTAMPTZ '9999-12-30 20:00:00Z')")
+    assert sql("SELECT extract(hour FROM t AT TIME ZONE 'Asia/Tokyo') FROM far") == [(5,)]
+    for time in ("t", "now()"):
+        with pytest.raises(InvalidArgument, match="'Asia/Tokio' is not a time zone"):
+            sql(f"SELECT {time} AT TIME ZONE 'Asia/Tokio' FROM far")

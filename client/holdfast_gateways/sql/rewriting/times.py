@@ -9,6 +9,7 @@ from dataclasses import replace
 import pyarrow as pa
 from pyarrow.types import is_date, is_duration, is_integer, is_interval, is_string, is_timestamp
 
+from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.rewriting.expression import (
     Expression,
     Trait,
@@ -19,6 +20,7 @@ from holdfast_gateways.sql.rewriting.expression import (
 )
 from holdfast_gateways.sql.rewriting.functions import DAY_NS, constant_value
 from holdfast_gateways.sql.rewriting.numbers import Operands
+from holdfast_gateways.sql.syntax.tree import string_literal
 
 _TIME = re.compile(r"(\d{4})-\d\d-\d\d(?:[ T][-+:.\dZ ]+)?")
 _NANOSECOND_YEARS = range(1678, 2262)
@@ -198,8 +200,11 @@ def at_time_zone(template: str, operands: Sequence[Expression], has_distant: boo
     if _zone(time):
         # DataFusion would make a local time of an instant. Only a plain time gets the label.
         plain = composed(f"({template})", [cast(time, pa.timestamp("ns")), *operands[1:]])
-        if plain.type:
-            result = cast(time, plain.type)
+        if plain.type and time.type:
+            _check_zone(plain.type.tz)
+            result = cast(
+                time, pa.timestamp("us" if time.type.unit == "us" else "ns", plain.type.tz)
+            )
     if result.type and (has_distant or Trait.LOCAL_TIME in time.traits):
         local = pa.timestamp("us" if has_distant else "ns", result.type.tz)
         result = cast(without_zone(time), local)
@@ -209,6 +214,13 @@ def at_time_zone(template: str, operands: Sequence[Expression], has_distant: boo
     if not time.is_constant and not is_instant:
         result = hidden(result)
     return replace(result, traits=traits | Trait.CORRECTED)
+
+
+def _check_zone(zone: str) -> None:
+    """Raises InvalidArgument for an unknown zone, which a cast of an instant would not notice."""
+    local = f"TIMESTAMP '2000-01-01 12:00:00' AT TIME ZONE {string_literal(zone)}"
+    if constant_value(f"CAST({local} AS BIGINT)") is None:
+        raise InvalidArgument(f"{zone!r} is not a time zone: use one such as 'Asia/Tokyo'")
 
 
 def without_zone(time: Expression) -> Expression:
