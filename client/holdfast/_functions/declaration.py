@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
@@ -129,12 +130,21 @@ def _marked(handler: Handler, spec: FunctionSpec) -> Handler:
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise InvalidArgument(f"{name} is a generator, so a call would not run it: remove yield")
     try:
-        inspect.signature(handler, follow_wrapped=False).bind("event", "context")
+        _signature_of(handler).bind("event", "context")
     except TypeError:
         raise InvalidArgument(f"{name} must take two arguments: event and context") from None
     module = "" if spec.name else str(handler.__module__)
     setattr(handler, SPEC_ATTRIBUTE, replace(spec, name=name, module=module))
     return handler
+
+
+def _signature_of(handler: Callable[..., object]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):  # An annotation may name what only a type checker imports.
+        from annotationlib import Format
+
+        return inspect.signature(handler, follow_wrapped=False, annotation_format=Format.FORWARDREF)
+    else:
+        return inspect.signature(handler, follow_wrapped=False)
 
 
 def _batch_settings(size: int | None, wait_s: object, nbytes: int | None) -> tuple[int, float, int]:

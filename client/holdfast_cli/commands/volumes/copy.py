@@ -27,14 +27,14 @@ from holdfast_cli.options import Recursive, repeatable
 from holdfast_cli.output.console import counted, human_bytes, inform, say, until_pipe_closes
 
 Sources = Annotated[
-    list[str], typer.Argument(help="Local paths or holdfast:// URLs.", metavar="SOURCE...")
+    list[str], typer.Argument(help="Local paths or holdfast:// URLs.", metavar="SOURCE")
 ]
 Target = Annotated[
     str, typer.Argument(help="A local path or a holdfast:// URL.", metavar="DESTINATION")
 ]
 _ANY_URL = "holdfast://, s3://, gs:// or az://"
 AnySources = Annotated[
-    list[str], typer.Argument(help=f"Local paths, or {_ANY_URL} URLs.", metavar="SOURCE...")
+    list[str], typer.Argument(help=f"Local paths, or {_ANY_URL} URLs.", metavar="SOURCE")
 ]
 AnyTarget = Annotated[
     str, typer.Argument(help=f"A local path, or a {_ANY_URL} URL.", metavar="DESTINATION")

@@ -36,7 +36,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_kvstore.text import printable
 
-Urls = Annotated[list[str], typer.Argument(help="holdfast:// URLs.", metavar="URL...")]
+Urls = Annotated[list[str], typer.Argument(help="holdfast:// URLs.", metavar="URL")]
 _TYPE_BITS = {"file": stat.S_IFREG, "directory": stat.S_IFDIR, "symlink": stat.S_IFLNK}
 _LONG_WIDTHS = (-10, 10, -19)
 
