@@ -151,14 +151,14 @@ class Files:
     # ------------------------------------------------------------------------ data
 
     def read(
-        self, _: FuseRequest, __: Node, number: int, offset: int, length: int
+        self, _: FuseRequest, __: Node, number: int, offset: int, length: int, is_cached: bool
     ) -> memoryview | bytes | bytearray:
         """Returns data. Direct reads refresh the size first, because the kernel does not."""
         handle = self._handle(number)
         self._mount.key.verify_if_denied()
         if handle.is_direct and not self._mount.is_recent(handle.file.node):
             handle.file.refresh()
-        return handle.file.read(offset, length)
+        return handle.file.read(offset, length, is_cached=is_cached)
 
     def write(
         self,

@@ -6,7 +6,6 @@ The kernel writes whole pages, also the bytes that the program has not touched.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
 from mmap import PAGESIZE
 from typing import NamedTuple
 
@@ -35,6 +34,9 @@ class _Step(NamedTuple):
     is_own_last: bool
     loaded: Overlay
     """As holes, the ranges that the kernel has loaded while this was the newest change."""
+
+    def may_change(self, ranges: list[tuple[int, int]]) -> bool:
+        return self.before.ranges_id(ranges) != self.after.ranges_id(ranges)
 
 
 class ForeignChanges:
@@ -66,55 +68,61 @@ class ForeignChanges:
         while len(steps) > (_STEPS_MIN if steps[0].generation <= oldest else _STEPS_MAX):
             self._known_from = steps.popleft().generation
 
-    def is_lacked_by(self, changes: Changes) -> bool:
-        """Returns whether `changes` has pages of a memory map from before the newest change."""
-        return self._is_outdated(changes.mapped_generation)
+    def is_lacked_by(self, changes: Changes, start: int, end: int) -> bool:
+        """Returns whether `changes` has a mapped page in a range from before the newest change."""
+        if not (changes.mapped and self._steps):
+            return False
+        newest, pages = self._steps[-1].generation, range(start - start % PAGESIZE, end, PAGESIZE)
+        return any(changes.mapped.get(page, newest) < newest for page in pages)
 
-    def may_join(self, changes: Changes, since: int | None) -> bool:
-        """Returns whether a write may be added to `changes`. `since` is None unless it is mapped.
+    def note_loaded(self, start: int, end: int, cached: int) -> None:
+        """Notes that the kernel's pages in a range have every change so far. No cached page is
+        from a generation before `cached`."""
+        if not self._steps:
+            return
+        newest = self._steps[-1]
+        if len(newest.loaded.ranges) < _LOADED_RANGES_MAX:
+            newest.loaded.punch(start, end)
+        elif cached >= newest.generation:  # The writes of older pages have arrived by now.
+            newest.loaded.punch(0, FILE_BYTES_MAX)
 
-        A commit merges the same changes into all its ranges. In a range that was written with
-        knowledge of such a change, that would undo the write.
-        """
-        earlier = changes.mapped_generation
-        return since == earlier or not (self._is_outdated(since) or self._is_outdated(earlier))
-
-    def _is_outdated(self, since: int | None) -> bool:
-        return since is not None and bool(self._steps) and since < self._steps[-1].generation
-
-    def note_loaded(self, start: int, end: int) -> None:
-        """Notes that the kernel's pages in a range have every change so far."""
-        if self._steps:
-            loaded = self._steps[-1].loaded
-            if len(loaded.ranges) >= _LOADED_RANGES_MAX:  # Earlier writes have arrived by now.
-                start, end = 0, FILE_BYTES_MAX
-            loaded.punch(start, end)
-
-    def loaded_at(self, start: int, end: int) -> int:
-        """Returns the oldest generation in which the kernel may have loaded a written range.
+    def loaded_at(self, start: int, end: int, cached: int) -> dict[int, int]:
+        """Returns by its offset the generation in which the kernel loaded each page of a range.
 
         A drop of the pages does not tell: Linux may write back a copy of a page, which the drop
         does not wait for. It does wait for that copy before it loads the page again.
         """
         steps = [it for it in reversed(self._steps) if it.loaded.within(start, end)]
+        pages, oldest = range(start, end, PAGESIZE), min(self._known_from, cached)
 
         def generation_of(page: int) -> int:
             last = min(end, page + PAGESIZE)
-            found = (it.generation for it in steps if it.loaded.covers(page, last))
-            return next(found, self._known_from)
+            return next((it.generation for it in steps if it.loaded.covers(page, last)), oldest)
 
-        return min(map(generation_of, range(start, end, PAGESIZE) if steps else [start]))
+        return {it: generation_of(it) for it in pages} if steps else dict.fromkeys(pages, oldest)
 
-    def merge_into(self, ranges: Iterable[Range], since: int) -> None:
-        """Copies the changes after the generation `since` into written ranges. Raises
-        FailedPrecondition if both sides have changed a byte."""
-        if since < self._known_from:
+    def merge_into(self, changes: Changes) -> None:
+        """Copies into each mapped page the changes that it lacks. Raises FailedPrecondition if both
+        sides have changed a byte."""
+        if (oldest := min(changes.mapped.values())) < self._known_from:
             raise _conflict()
-        steps = [it for it in self._steps if it.generation > since]
-        for each in ranges if steps else ():
-            data = np.frombuffer(each.data or bytearray(), np.uint8)
-            for at in range(0, len(data), BLOCK_BYTES):
-                _merge(data[at : at + BLOCK_BYTES], each.start + at, steps)
+        hull = [(min(changes.mapped), max(changes.mapped) + PAGESIZE)]
+        steps = [it for it in self._steps if it.generation > oldest and it.may_change(hull)]
+        for start, end, since in _runs(changes.mapped) if steps else ():
+            lacked = [it for it in steps if it.generation > since]
+            for each in changes.overlay.within(start, end):
+                data = np.frombuffer(each.data or bytearray(), np.uint8)
+                first = max(start, each.start)
+                _merge(data[first - each.start : end - each.start], first, lacked)
+
+
+def _runs(pages: dict[int, int]) -> list[tuple[int, int, int]]:
+    """Returns the (start, end, generation) of adjacent pages of one generation, up to a block."""
+    runs: list[tuple[int, int, int]] = []
+    for page, generation in sorted(pages.items()):
+        is_adjacent = page % BLOCK_BYTES and runs and runs[-1][1:] == (page, generation)
+        runs.append((runs.pop()[0] if is_adjacent else page, page + PAGESIZE, generation))
+    return runs
 
 
 def changed_bytes(overlay: Overlay, version: PinnedFile[FileStat]) -> Overlay | None:
@@ -138,8 +146,7 @@ def changed_bytes(overlay: Overlay, version: PinnedFile[FileStat]) -> Overlay | 
 
 
 def _merge(ours: _Bytes, offset: int, steps: list[_Step]) -> None:
-    span = [(offset, offset + len(ours))]
-    steps = [it for it in steps if it.before.ranges_id(span) != it.after.ranges_id(span)]
+    steps = [it for it in steps if it.may_change([(offset, offset + len(ours))])]
     merged = ours.copy()
     is_changed, is_untouched = np.zeros((2, len(ours)), bool)
     for step in steps:

@@ -90,25 +90,32 @@ class OpenFile:
         is_same = size == entry.size and hole_bytes == entry.hole_bytes
         return entry if is_same else entry._replace(size=size, hole_bytes=hole_bytes)
 
-    def read(self, start: int, length: int) -> memoryview | bytes | bytearray:
-        """Returns a range, which is cut short at the file's end.
+    def read(
+        self, start: int, length: int, *, is_cached: bool = False
+    ) -> memoryview | bytes | bytearray:
+        """Returns a range, which is cut short at the file's end. `is_cached` says that the kernel
+        fills its pages with it.
 
         Buffered appends are committed first, because their offset is only known after the commit.
         So are pages of a memory map that lack another client's change, which the commit merges.
         """
         with self._lock:
-            self._foreign.note_loaded(start, start + length)
-            is_due = any(it.is_append or self._foreign.is_lacked_by(it) for it in self._layers())
+            is_due = any(it.is_append for it in self._layers()) or self._lacks(start, length)
         if is_due:
             self.commit()
         try:
-            return self._read(start, length)
+            return self._read(start, length, is_cached)
         except Expired:  # This process was paused for so long that its pinned data was collected.
             self.refresh(is_expired=True)
-            return self._read(start, length)
+            return self._read(start, length, is_cached)
 
-    def _read(self, start: int, length: int) -> memoryview | bytes | bytearray:
+    def _lacks(self, start: int, length: int) -> bool:
+        return any(self._foreign.is_lacked_by(it, start, start + length) for it in self._layers())
+
+    def _read(self, start: int, length: int, is_cached: bool) -> memoryview | bytes | bytearray:
         with self._lock:
+            if is_cached and not self._lacks(start, length):
+                self._foreign.note_loaded(start, start + length, self.node.cached_generation)
             content, size, overlays = self._content, self._content.size, []
             for changes in self._layers():
                 if changes.is_append and not self.node.is_deleted:
@@ -191,19 +198,20 @@ class OpenFile:
             return {thread for changes in self._layers() for thread in changes.writers}
 
     def write(self, offset: int, data: bytes, *, is_append: bool, is_mapped: bool) -> None:
-        with self._lock:
-            loaded_at = self._foreign.loaded_at(offset, offset + len(data)) if is_mapped else None
-        since = None if loaded_at is None else min(loaded_at, self.node.cached_generation)
-        self._lock_for_change(is_append=is_append, since=since)
+        with self._lock:  # A merge would take a write of an earlier value for an untouched byte.
+            is_due = not is_mapped and self._lacks(offset, len(data))
+        if is_due:
+            self.commit()
+        self._lock_for_change(is_append=is_append)
         try:
-            start = self.size if is_append else offset
+            start, cached = self.size if is_append else offset, self.node.cached_generation
             _check_size(end := start + len(data))
             self._change(is_append=is_append).overlay.write(start, data)
-            if since is not None:
+            if is_mapped:
                 self._is_mapped = True
-                self._pending.note_mapped(since)
+                self._pending.mapped |= self._foreign.loaded_at(start, end, cached)
             elif not is_append:
-                self._foreign.note_loaded(start, end)
+                self._foreign.note_loaded(start, end, cached)
         finally:
             self._lock.release()
         if start != offset:  # The kernel has cached the data at an outdated end of the file.
@@ -244,14 +252,12 @@ class OpenFile:
             self.set_attributes({"mode": kept & 0o7777})
             self._mount.kernel.drop_attributes(self.node)
 
-    def _lock_for_change(self, *, is_append: bool = False, since: int | None = None) -> None:
-        """Acquires `_lock`. It commits first if the change cannot share a commit with the earlier
-        ones. `since` is the generation of a memory map's pages."""
+    def _lock_for_change(self, *, is_append: bool = False) -> None:
+        """Acquires `_lock`. It commits first if appends and other changes would be mixed."""
         while True:
             self._lock.acquire()
             pending = self._pending
-            fits = pending.is_append == is_append and self._foreign.may_join(pending, since)
-            if fits or not pending.overlay or self.node.is_deleted:
+            if pending.is_append == is_append or not pending.overlay or self.node.is_deleted:
                 return
             self._lock.release()
             self.commit()
@@ -317,8 +323,8 @@ class OpenFile:
             if self._note(pinned.info, since_s, is_written=is_written) and not is_replying:
                 self._mount.kernel.drop_attributes(self.node)
             if self._overtaken_at != overtaken_at and isinstance(old, StoredContent):
-                mapped = [it.mapped_generation for it in self._layers()]
-                oldest = min(it for it in (*mapped, self.node.cached_generation) if it is not None)
+                mapped = [min(it.mapped.values()) for it in self._layers() if it.mapped]
+                oldest = min([*mapped, self.node.cached_generation])
                 self._foreign.add(self._overtaken_at, old.pinned, pinned, written, oldest)
         (pinned if is_same else old).close()
 
@@ -452,21 +458,21 @@ class OpenFile:
                 node.check_version()
                 self._sending = None
             return
-        base = None if changes.mapped_generation is None else self._merge(changes, is_contended)
+        base = self._merge(changes, is_contended) if changes.mapped else None
         update = prepare_update(mount.posix, node.entry.path, changes, base, self.fence, staged)
         since_s = monotonic()
         self._adopt(mount.calls.on_open(update, node), since_s, is_written=True)
 
     def _merge(self, changes: Changes, is_contended: bool) -> PinnedFile[FileStat] | None:
         """Brings pages of a memory map up to date. Returns the version that they now depend on."""
-        assert isinstance(self._content, StoredContent) and changes.mapped_generation is not None
+        assert isinstance(self._content, StoredContent)
         base = self._content.pinned
-        self._foreign.merge_into(changes.overlay.ranges, changes.mapped_generation)
-        changes.mapped_generation = self.node.generation
+        self._foreign.merge_into(changes)
+        changes.mapped = dict.fromkeys(changes.mapped, self.node.generation)
         # Whole pages could lose for ever against a client that keeps writing one of them.
         if is_contended and (changed := changed_bytes(changes.overlay, base)) is not None:
             with self._lock:
-                changes.overlay, changes.mapped_generation = changed, None
+                changes.overlay, changes.mapped = changed, {}
             return None
         return base
 

@@ -143,14 +143,9 @@ class Changes:
     ctime_ns: int = 0
     """The time of the latest change, or 0 while there are no changes."""
     began_at_s: float = 0.0
-    mapped_generation: int | None = None
-    """If pages of a memory map were written: the oldest `Node.generation` that they may be from."""
+    mapped: dict[int, int] = field(default_factory=dict)
+    """By their offsets, the `Node.generation` of the pages that a memory map has written."""
     writers: set[int] = field(default_factory=set)
-
-    def note_mapped(self, generation: int) -> None:
-        """Notes that pages of a memory map were written, which are from `generation` or later."""
-        if self.mapped_generation is None or generation < self.mapped_generation:
-            self.mapped_generation = generation
 
     def applied_to(self, entry: FileStat) -> FileStat:
         attributes = {**self.attributes, "ctime_ns": self.ctime_ns}

@@ -112,6 +112,40 @@ def test_a_write_under_a_lock_is_kept_beside_an_older_dirty_page(shared, stored,
     assert (stored()[0], stored()[8192]) == (value, 7)
 
 
+def test_a_direct_read_does_not_make_an_old_page_pass_as_current(shared, stored):
+    with opened(shared.a) as (_, mapped), mmap.mmap(-1, 4096) as aligned:
+        direct = os.open(shared.a / "f", os.O_RDONLY | os.O_DIRECT)
+        try:
+            assert mapped[0] == 0
+            with opened(shared.b) as (other, _):
+                os.pwrite(other, b"\7", 0)
+            # This commit tells the mount of the change, and drops no page.
+            mapped[100] = 1
+            mapped.flush()
+            assert os.preadv(direct, [aligned], 0) == 4096 and aligned[0] == 7
+            mapped[100] = 2
+            mapped.flush()
+        finally:
+            os.close(direct)
+    assert (stored()[0], stored()[100]) == (7, 2)
+
+
+def test_a_map_may_undo_a_change_that_it_has_seen(shared, stored):
+    os.truncate(shared.a / "f", 2 * 4096)
+    with opened(shared.a) as (_, first), opened(shared.b) as (_, second):
+        for turn in range(rounds(4, 40)):
+            mapped, seen = (first, second)[turn % 2], turn % 2
+
+            def has_seen(mapped=mapped, seen=seen, turn=turn):
+                mapped[4096 + seen] = turn + 1  # This keeps the next page dirty.
+                return mapped[0] == seen
+
+            wait_for("the other's change", has_seen, WAIT_S)
+            mapped[0] = 1 - seen
+            mapped.flush()
+            assert stored()[0] == 1 - seen
+
+
 def test_a_map_that_grows_its_file_gets_past_a_busy_writer_of_its_page(shared, stored):
     with python(BUSY, str(shared.b / "f")) as busy, opened(shared.a) as (own, mapped):
         assert busy.stdout.readline() == "writing\n"

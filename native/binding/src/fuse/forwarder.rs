@@ -177,10 +177,11 @@ impl Filesystem for Forwarder {
         ) -> Create(ReplyCreate) = (parent.0, name.as_bytes(), mode.bits(), flags.0);
         open(inode: INodeNo, flags: OpenFlags, clears: bool)
             -> Open(ReplyOpen) = (inode.0, flags.0, clears);
+        // Only a read that bypasses the page cache names an owner.
         read(
             inode: INodeNo, handle: FileHandle, offset: u64, size: u32, _: OpenFlags,
-            _: Option<LockOwner>
-        ) -> Data(ReplyData) = (inode.0, handle.0, offset, size);
+            owner: Option<LockOwner>
+        ) -> Data(ReplyData) = (inode.0, handle.0, offset, size, owner.is_none());
         write(
             inode: INodeNo, handle: FileHandle, offset: u64, data: &[u8], origin: WriteFlags,
             flags: OpenFlags, _: Option<LockOwner>
