@@ -19,6 +19,8 @@ export PIP_DEFAULT_TIMEOUT ?= 60
 export UV_HTTP_RETRIES ?= 10
 export UV_HTTP_TIMEOUT ?= 120
 export CARGO_NET_RETRY ?= 10
+# The model hub's client crashes with an inherited timeout of many days, which overflows epoll.
+export HF_HUB_ETAG_TIMEOUT := 300
 # Many container images set it; each daemon and engine of a test would recompile its sources.
 unexport PYTHONDONTWRITEBYTECODE
 

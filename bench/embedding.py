@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 from huggingface_hub import hf_hub_download, try_to_load_from_cache
 from numpy.typing import NDArray
-from tokenizers import Tokenizer
+from tokenizers import Padding, Tokenizer, Truncation
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 DIMENSION = 384
@@ -28,9 +28,9 @@ class Embedder:
         os.environ["ORT_DISABLE_TELEMETRY"] = "1"  # It only takes effect before the import.
         import onnxruntime
 
-        self._tokenizer = Tokenizer.from_file(_model_file("tokenizer.json"))
-        self._tokenizer.enable_truncation(_TOKENS_MAX)
-        self._tokenizer.enable_padding()
+        tokenizer = Tokenizer.from_file(_model_file("tokenizer.json"))
+        tokenizer.truncation, tokenizer.padding = Truncation(_TOKENS_MAX), Padding()
+        self._tokenizer = tokenizer.compile()
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = threads
         self._model = onnxruntime.InferenceSession(

@@ -78,6 +78,7 @@ class Shell:
             **{name: it for name, it in os.environ.items() if re.fullmatch(passed, name)},
             "HF_HOME": os.environ.get("HF_HOME", str(Path.home() / ".cache/huggingface")),
             "HF_HUB_DISABLE_TELEMETRY": "1",
+            "HF_HUB_ETAG_TIMEOUT": "300",  # An inherited one of many days overflows epoll.
             "ORT_DISABLE_TELEMETRY": "1",
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}",
             "HOME": str(directory),

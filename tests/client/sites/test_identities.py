@@ -189,8 +189,15 @@ def test_independent_volumes_stay_so_when_one_is_offered_to_the_other(is_require
         for home in homes:
             home.put("file", b"eu")
         group.pair("eu", "us")
-        with pytest.raises(holdfast.FailedPrecondition, match="independent volume"):
-            eu.sharing("kept").share("us", replica=True)
+
+        def refusal():
+            with pytest.raises(holdfast.FailedPrecondition) as refused:
+                eu.sharing("kept").share("us", replica=True)
+            return refused.value.message
+
+        # A policy can offer the volume before the other site has linked the tenant.
+        wait_for("the answer after the link", lambda: "is not linked" not in refusal(), 60)
+        assert "independent volume" in refusal()
         eu.sharing("deleted").share("us", replica=True)
         wait_for_replica(eu.sharing("deleted"), "us")
         assert eu.volumes() == us.volumes() == ["deleted", "kept"]
