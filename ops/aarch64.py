@@ -13,8 +13,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from ops import programs
-from ops.program_sources import MissingProgramError
 from ops.soft_roce.fault import RigError
 from ops.soft_roce.packages import install_missing
 
@@ -39,23 +37,19 @@ TOO_SLOW = ("capacity::",)
 
 def cargo_test(crates: list[str], test_arguments: list[str]) -> int:
     """Builds and runs the tests. Returns cargo's exit status."""
-    cargo = programs.find("cargo")
     variable = f"CARGO_TARGET_{TARGET.upper().replace('-', '_')}"
     environment = os.environ | {
-        "RUSTC": str(cargo.with_name("rustc")),
         "CARGO_TARGET_DIR": str(ROOT / "build" / "aarch64"),
         f"{variable}_LINKER": "aarch64-linux-gnu-gcc",
         f"{variable}_RUNNER": "qemu-aarch64 -L /usr/aarch64-linux-gnu",
-        "CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER": "cc",
         "QEMU_PAGESIZE": str(64 << 10),
         # qemu never frees its records of a range of addresses, and each flash store reserves
         # gigabytes. Without a bounded address space, the flash tests take over 20 GB of memory.
         "QEMU_RESERVED_VA": "128G",
     }
     command = [
-        *(str(cargo), "test", "--release", "--locked", "--no-fail-fast", "--target", TARGET),
-        # conda-forge's compiler may be a release behind the one that the workspace names.
-        *("--ignore-rust-version", "--lib", "--test", "*"),
+        *("cargo", "test", "--release", "--locked", "--no-fail-fast", "--target", TARGET),
+        *("--lib", "--test", "*"),
         *(f"--package=holdfast-{crate}" for crate in crates),
         *("--", *test_arguments),
         *(f"--skip={name}" for name in (*NOT_EMULATED, *TOO_SLOW)),
@@ -71,8 +65,8 @@ def main() -> int:
     options = parser.parse_args()
     try:
         install_missing(DEBIAN_PACKAGES, print)
-        programs.install("cargo")
-    except (RigError, MissingProgramError) as error:
+        subprocess.run(("rustup", "target", "add", TARGET), check=True, timeout=LIMIT_S)
+    except (RigError, OSError, subprocess.SubprocessError) as error:
         print(f"cannot set up the aarch64 toolchain: {error}", file=sys.stderr)
         return 1
     return cargo_test(options.crates, options.filters)

@@ -62,7 +62,6 @@ _SPARK = (
 )
 PROGRAMS: dict[str, tuple[Group, Source]] = {
     "aws": ("test", CondaForge("awscli", "2.36.47")),
-    "cargo": ("full", CondaForge("rust", "1.94.0", ("rust-std-aarch64-unknown-linux-gnu",))),
     "chromium": ("full", Debian("chromium")),
     "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2")),
     "containerd": ("full", UnpackedDebian("containerd")),
