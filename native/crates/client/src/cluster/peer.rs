@@ -38,6 +38,8 @@ pub(crate) struct Peer {
     pub silent_since: Option<Instant>,
     /// Whether the node has sent nothing since a striped call finished without its response.
     pub was_skipped: bool,
+    /// Until this time, or until the node sends something, striped reads ask it only if they must.
+    pub avoided_until: Option<Instant>,
     /// Whether shared memory has failed. The client then uses TCP until that fails too.
     pub use_tcp: bool,
     /// The incarnation that the node reported in its last handshake.
@@ -72,6 +74,7 @@ impl Peer {
             failures: 0,
             silent_since: None,
             was_skipped: false,
+            avoided_until: None,
             use_tcp: false,
             incarnation_seen: 0,
             last_error: String::new(),
@@ -155,6 +158,7 @@ impl Peer {
     pub(crate) fn hear(&mut self) {
         self.silent_since = None;
         self.was_skipped = false;
+        self.avoided_until = None;
     }
 
     /// Marks the node as healthy after a completed handshake.

@@ -136,7 +136,7 @@ impl State {
             let (hedges, keys) = self.stripes.hedge(&mut running, &self.pool, now);
             self.operations.count().hedges += hedges;
             self.route(&mut running, &keys);
-            running.fail_stalled_nodes(&mut self.pool, now);
+            running.note_stalled_nodes(&mut self.pool, now);
         }
         running.schedule_hedge(&self.pool, &mut self.operations, now);
         if running.hedge_at.is_none() {

@@ -15,8 +15,7 @@ const SILENT_HEDGE_DELAYS: u32 = 2;
 const HEDGE_CHECKS_MAX: u32 = 64;
 /// A put that has stored enough chunks waits at least this long for the other nodes.
 const PUT_HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
-/// A node that sends nothing for this long while a read waits is stalled. If a call has also
-/// finished without that node, the node is marked as failed until its next handshake.
+/// A node is stalled if it has sent nothing for this long, and a call has finished without it.
 const STALLED_MIN: Duration = Duration::from_millis(100);
 
 /// A request that has been outstanding for longer than its hedge delay.
@@ -105,9 +104,12 @@ impl Running {
         slow
     }
 
-    /// Marks as failed the stalled nodes that this read does not need. Does nothing if more nodes
-    /// are silent than a block has parity chunks, because the client itself has probably stalled.
-    pub(crate) fn fail_stalled_nodes(&self, pool: &mut ConnectionPool, now: Instant) {
+    /// Makes later reads avoid the stalled nodes. Does nothing if more nodes are silent than a
+    /// block has parity chunks, because the client itself has probably stalled.
+    ///
+    /// Other calls may need such a node, so it fails only once its silence has lasted as long as a
+    /// handshake may take, and only if this read does not need it.
+    pub(crate) fn note_stalled_nodes(&self, pool: &mut ConnectionPool, now: Instant) {
         let silent = pool.silent_nodes(self.token(), &self.connections, now, SILENT_HALF);
         let has_enough_parity = |it: &&Stripes| silent.len() <= it.scheme.parity();
         let Some(stripes) = self.stripes.as_deref().filter(has_enough_parity) else {
@@ -123,10 +125,14 @@ impl Running {
             })
         };
         for (node, silence) in silent {
-            if pool.record_silence(node, silence, now) >= STALLED_MIN
-                && pool.peer(node).is_some_and(|peer| peer.was_skipped)
-                && !(pool.connections(&self.connections))
-                    .any(|(_, it)| it.node == node && it.requests_of(self.token()).any(is_needed))
+            let silence = pool.record_silence(node, silence, now);
+            if silence < STALLED_MIN || !pool.peer(node).is_some_and(|peer| peer.was_skipped) {
+                continue;
+            }
+            if let Some(rest) = pool.connect_timeout().checked_sub(silence) {
+                pool.avoid(node, now + rest);
+            } else if !(pool.connections(&self.connections))
+                .any(|(_, it)| it.node == node && it.requests_of(self.token()).any(is_needed))
             {
                 pool.fail_silent_node(node, now);
             }

@@ -64,6 +64,11 @@ impl StripeKey {
         (self.open & !self.slow).count_ones() as usize
     }
 
+    /// Returns the number of chunks that have arrived or are outstanding, however slow.
+    pub(crate) fn held_or_open(&self) -> usize {
+        (self.held | self.open).count_ones() as usize
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.open != 0
     }

@@ -36,8 +36,12 @@ impl Running {
                 break;
             };
             let state = &mut stripes.keys[key as usize];
+            // A cache miss does not wait for slow nodes that could not turn it into a hit.
+            let is_worth_waiting = self.durable.is_some()
+                || state.expected() > 0
+                || state.held_or_open() + found.len() >= stripes.scheme.data();
             // Request chunks only if they, or responses still outstanding, could complete the key.
-            if found.len() == lacking || state.is_open() {
+            if found.len() == lacking || (state.is_open() && is_worth_waiting) {
                 for (node, ordinal, slot) in found {
                     state.ask(ordinal, slot);
                     batches.push(Target::new(node, Some(slot as u8)), key);
@@ -61,7 +65,7 @@ impl Running {
     ///
     /// An owner is asked for its own slot. A previous owner is asked for the slot of the node that
     /// replaced it, and only if that node did not deliver a chunk. The two may have the same shard,
-    /// which must not be counted twice.
+    /// which must not be counted twice. Stalled nodes come last.
     fn find_candidates(
         &mut self,
         key: u32,
@@ -69,6 +73,7 @@ impl Running {
         pool: &ConnectionPool,
     ) -> Vec<(u64, usize, usize)> {
         let mut found: Vec<(u64, usize, usize)> = Vec::with_capacity(most);
+        let mut avoided = Vec::new();
         let map = Arc::clone(&self.map);
         let id = self.ids[key as usize];
         let Some(stripes) = &mut self.stripes else {
@@ -104,12 +109,18 @@ impl Running {
                 continue;
             }
             match candidate {
-                Some(node) if pool.usable(node) => found.push((node, ordinal, slot)),
-                Some(_) => {
+                Some(node) if !pool.usable(node) => {
                     self.keys[key as usize].seen.add(KeyStatus::Unreachable);
                     state.pass_over(ordinal);
                 }
+                Some(node) if pool.is_avoided(node) => avoided.push((node, ordinal, slot)),
+                Some(node) => found.push((node, ordinal, slot)),
                 None => state.pass_over(ordinal),
+            }
+        }
+        for (node, ordinal, slot) in avoided {
+            if found.len() < most && found.iter().all(|(_, _, other)| *other != slot) {
+                found.push((node, ordinal, slot));
             }
         }
         found

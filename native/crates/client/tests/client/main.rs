@@ -10,6 +10,7 @@ mod power_loss;
 mod queue_pairs;
 mod rails;
 mod silence;
+mod stalls;
 mod stripe_writes;
 mod stripes;
 mod support;

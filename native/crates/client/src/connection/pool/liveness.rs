@@ -66,6 +66,18 @@ impl ConnectionPool {
         }
     }
 
+    /// Makes striped reads prefer other nodes to this one, until it sends something or `until`.
+    pub(crate) fn avoid(&mut self, node: u64, until: Instant) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.avoided_until = Some(until);
+        }
+    }
+
+    pub(crate) fn is_avoided(&self, node: u64) -> bool {
+        let until = self.peer(node).and_then(|it| it.avoided_until);
+        until.is_some_and(|until| Instant::now() < until)
+    }
+
     /// Marks a silent node as failed and breaks all its connections.
     pub(crate) fn fail_silent_node(&mut self, node: u64, now: Instant) {
         let Some(peer) = self.peers.get_mut(&node) else {
