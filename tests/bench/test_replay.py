@@ -78,7 +78,8 @@ def test_killed_nodes_cost_only_misses_and_by_default_none(
     assert run["requests_in_flight_at_kill"] >= 16
     assert run["shown_hit_rate"] == pytest.approx(run["hit_rate"], abs=0.01)
     possible = played.prefix_blocks_possible()
-    assert (f"delivered {possible:,} of {possible:,} possible hits" in printed) == (not options)
+    has_all_hits = f"delivered {possible:,} of {possible:,} possible hits" in printed
+    assert has_all_hits == (not options), run
     assert "today, measured" in printed.partition("How much cache is enough")[2]
 
 
