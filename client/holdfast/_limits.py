@@ -26,7 +26,7 @@ class Timeouts:
     metadata_s: float = TIMES.metadata_deadline_ms / 1000
     """The deadline of one call to the metadata cluster, including redirects and retries."""
     connect_s: float = 1.0
-    """The timeout of one attempt to connect to a data node. Reads of erasure-coded blocks also
+    """The timeout of one attempt to connect to a data node. Calls on erasure-coded blocks also
     take a node that is silent for this long as failed."""
     close_s: float = 5.0
     """How long closing a cluster or a region waits, also at interpreter exit."""

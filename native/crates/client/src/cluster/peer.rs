@@ -38,8 +38,10 @@ pub(crate) struct Peer {
     pub silent_since: Option<Instant>,
     /// Whether the node has sent nothing since a striped call finished without its response.
     pub was_skipped: bool,
-    /// Until this time, or until the node sends something, striped reads ask it only if they must.
-    pub avoided_until: Option<Instant>,
+    /// If the node is stalled, the time at which it fails unless it sends something.
+    pub stall_deadline: Option<Instant>,
+    /// When the node's last stall ended. Earlier requests say nothing about its usual latency.
+    pub resumed_at: Option<Instant>,
     /// Whether shared memory has failed. The client then uses TCP until that fails too.
     pub use_tcp: bool,
     /// The incarnation that the node reported in its last handshake.
@@ -74,7 +76,8 @@ impl Peer {
             failures: 0,
             silent_since: None,
             was_skipped: false,
-            avoided_until: None,
+            stall_deadline: None,
+            resumed_at: None,
             use_tcp: false,
             incarnation_seen: 0,
             last_error: String::new(),
@@ -144,6 +147,7 @@ impl Peer {
         let pause_ms = (least << self.failures.min(16)).min(most);
         self.failures = self.failures.saturating_add(1);
         self.use_tcp = false;
+        self.stall_deadline = None;
         self.health = Health::Bad {
             retry_at: now + Duration::from_millis(random.jitter(pause_ms)),
         };
@@ -158,7 +162,9 @@ impl Peer {
     pub(crate) fn hear(&mut self) {
         self.silent_since = None;
         self.was_skipped = false;
-        self.avoided_until = None;
+        if self.stall_deadline.take().is_some() {
+            self.resumed_at = Some(Instant::now());
+        }
     }
 
     /// Marks the node as healthy after a completed handshake.

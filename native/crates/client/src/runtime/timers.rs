@@ -40,6 +40,7 @@ impl State {
                         self.pool.expire_handshake(number);
                     }
                     PoolTimer::Handshake(_) => {}
+                    PoolTimer::Stall(node) => self.check_stall(node, now),
                     PoolTimer::Reconnect(node) => self.pool.reconnect(node, now, &mut self.rdma),
                 }
             } else if let Some(timer) = self.rdma.pop_timer(due) {
@@ -60,6 +61,15 @@ impl State {
         for number in connections.unwrap_or_default() {
             self.drain(number);
         }
+    }
+
+    /// Fails a node that is still stalled, after reading what it may have sent meanwhile.
+    fn check_stall(&mut self, node: u64, now: Instant) {
+        let connections = self.pool.connections_to(node).map(|(number, _)| number);
+        for number in connections.collect::<Vec<_>>() {
+            self.drain(number);
+        }
+        self.pool.expire_stall(node, now);
     }
 
     fn check_deadline(&mut self, token: u64, now: Instant) {
@@ -86,7 +96,14 @@ impl State {
             self.operations.count().timed_out += 1;
             self.end(token, KeyStatus::TimedOut);
             for (node, silence) in silent {
-                self.pool.fail_if_silent(node, silence, now);
+                if is_striped {
+                    let silence = self.pool.record_silence(node, silence, now);
+                    if silence >= SILENCE_MIN {
+                        self.pool.mark_stalled(node, silence, now);
+                    }
+                } else {
+                    self.pool.fail_if_silent(node, silence, now);
+                }
             }
         }
     }
@@ -130,13 +147,14 @@ impl State {
             return;
         };
         running.hedge_at = None;
+        // This comes first, because a node that was only just asked also counts as silent.
+        running.mark_stalled_nodes(&mut self.pool, now);
         if running.kind.asks_all() {
             running.end_put_if_slow(&self.pool, now);
         } else {
             let (hedges, keys) = self.stripes.hedge(&mut running, &self.pool, now);
             self.operations.count().hedges += hedges;
             self.route(&mut running, &keys);
-            running.note_stalled_nodes(&mut self.pool, now);
         }
         running.schedule_hedge(&self.pool, &mut self.operations, now);
         if running.hedge_at.is_none() {

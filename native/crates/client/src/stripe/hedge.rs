@@ -44,7 +44,7 @@ impl Running {
                     [since + delay, since + delay * SILENT_HEDGE_DELAYS]
                 })
                 .filter(|moment| *moment > now)
-                .fold(now + Duration::from_secs(1), Instant::min)
+                .fold(now + STALLED_MIN, Instant::min)
                 .max(now + Duration::from_millis(1)),
         };
         if when < self.deadline {
@@ -104,37 +104,17 @@ impl Running {
         slow
     }
 
-    /// Makes later reads avoid the stalled nodes. Does nothing if more nodes are silent than a
-    /// block has parity chunks, because the client itself has probably stalled.
-    ///
-    /// Other calls may need such a node, so it fails only once its silence has lasted as long as a
-    /// handshake may take, and only if this read does not need it.
-    pub(crate) fn note_stalled_nodes(&self, pool: &mut ConnectionPool, now: Instant) {
+    /// Marks the silent nodes that a call has done without as stalled. Does nothing if more nodes
+    /// are silent than a block has parity chunks, because the client itself has probably stalled.
+    pub(crate) fn mark_stalled_nodes(&self, pool: &mut ConnectionPool, now: Instant) {
         let silent = pool.silent_nodes(self.token(), &self.connections, now, SILENT_HALF);
-        let has_enough_parity = |it: &&Stripes| silent.len() <= it.scheme.parity();
-        let Some(stripes) = self.stripes.as_deref().filter(has_enough_parity) else {
+        if (self.stripes.as_ref()).is_none_or(|it| silent.len() > it.scheme.parity()) {
             return;
-        };
-        let is_needed = |request: &Request| {
-            let mut undecided = request
-                .keys
-                .iter()
-                .filter(|key| !self.keys[**key as usize].decided);
-            (request.slot).is_some_and(|slot| {
-                undecided.any(|key| !stripes.suffices_without(slot.into(), *key))
-            })
-        };
+        }
         for (node, silence) in silent {
             let silence = pool.record_silence(node, silence, now);
-            if silence < STALLED_MIN || !pool.peer(node).is_some_and(|peer| peer.was_skipped) {
-                continue;
-            }
-            if let Some(rest) = pool.connect_timeout().checked_sub(silence) {
-                pool.avoid(node, now + rest);
-            } else if !(pool.connections(&self.connections))
-                .any(|(_, it)| it.node == node && it.requests_of(self.token()).any(is_needed))
-            {
-                pool.fail_silent_node(node, now);
+            if silence >= STALLED_MIN && pool.peer(node).is_some_and(|it| it.was_skipped) {
+                pool.mark_stalled(node, silence, now);
             }
         }
     }

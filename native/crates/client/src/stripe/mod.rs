@@ -190,13 +190,6 @@ impl Stripes {
         ReadProgress::Computable
     }
 
-    /// Whether the chunks that a key has or expects soon are enough without the chunk of `slot`.
-    fn suffices_without(&self, slot: usize, key: u32) -> bool {
-        let mut others = self.keys[key as usize];
-        others.mark_slow(slot);
-        self.usable_shards(key) + others.expected() >= self.scheme.data()
-    }
-
     /// Whether each data slot holds its own shard, all of one version.
     fn lies_in_place(&self, key: u32) -> bool {
         let first = self.held_tail(0, key).map(|tail| tail.version);

@@ -73,7 +73,7 @@ impl Running {
         pool: &ConnectionPool,
     ) -> Vec<(u64, usize, usize)> {
         let mut found: Vec<(u64, usize, usize)> = Vec::with_capacity(most);
-        let mut avoided = Vec::new();
+        let mut stalled: Vec<(u64, usize, usize)> = Vec::new();
         let map = Arc::clone(&self.map);
         let id = self.ids[key as usize];
         let Some(stripes) = &mut self.stripes else {
@@ -93,7 +93,8 @@ impl Running {
                 break;
             };
             let is_free = |slot: &usize| {
-                state.is_free(*slot) && found.iter().all(|(_, _, other)| other != slot)
+                let mut chosen = found.iter().chain(&stalled);
+                state.is_free(*slot) && chosen.all(|(_, _, other)| other != slot)
             };
             let slot = match candidate {
                 // Any free slot will do: the probe showed that no other source has this shard.
@@ -113,16 +114,13 @@ impl Running {
                     self.keys[key as usize].seen.add(KeyStatus::Unreachable);
                     state.pass_over(ordinal);
                 }
-                Some(node) if pool.is_avoided(node) => avoided.push((node, ordinal, slot)),
+                Some(node) if pool.is_stalled(node) => stalled.push((node, ordinal, slot)),
                 Some(node) => found.push((node, ordinal, slot)),
                 None => state.pass_over(ordinal),
             }
         }
-        for (node, ordinal, slot) in avoided {
-            if found.len() < most && found.iter().all(|(_, _, other)| *other != slot) {
-                found.push((node, ordinal, slot));
-            }
-        }
+        found.append(&mut stalled);
+        found.truncate(most);
         found
     }
 

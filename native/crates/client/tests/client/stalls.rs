@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Behaviour, ScriptedNode};
 use crate::support::striped::{
-    BLOCK, BLOCKS, DEADLINE_MS, filled, get, put, scheme, striped, striped_with,
+    BLOCK, BLOCKS, DEADLINE_MS, fill_up, filled, get, nodes, put, scheme, striped, striped_with,
 };
 use crate::support::{Memory, call, config, eventually, finish, keys_of, map, random_bytes, start};
 use holdfast_client::{Client, ClientConfig, OperationKind};
+use holdfast_erasure::Scheme;
 use holdfast_wire::KeyStatus;
 
 /// Several times the silence after which reads avoid a node.
@@ -49,6 +50,9 @@ fn reads_that_need_a_stalled_node_wait_for_it() {
     nodes[STALLED].behave(Behaviour::StallMidGet);
     let early = begin_read();
     read_through_a_stall(&client, &whole);
+    let impatient = Memory::new(BLOCK * BLOCKS).segments(BLOCKS, BLOCK);
+    let got = call(&client, OperationKind::Get, &sparse, Some(&impatient), 200);
+    assert!(got.contains(&KeyStatus::TimedOut));
     let late = begin_read();
     read_through_a_stall(&client, &whole);
     nodes[STALLED].behave(Behaviour::Honest);
@@ -88,20 +92,32 @@ fn a_miss_does_not_wait_for_a_stalled_node() {
 
 #[test]
 fn a_node_that_stalls_beyond_the_connect_timeout_has_failed() {
-    let (nodes, _, keys, _) = filled();
-    let config = ClientConfig {
-        connect_timeout_ms: 500,
-        ..config()
-    };
-    let client = striped_with(config, &nodes.iter().collect::<Vec<_>>(), scheme(), BLOCK);
-    let stats = || {
-        get(&client, &keys, BLOCK);
-        let mut all = client.node_stats().expect("stats").into_iter();
-        all.find(|it| it.node == nodes[STALLED].entry.id)
-    };
-    eventually("the node serves", || stats().filter(|it| it.hits > 0));
-    nodes[STALLED].behave(Behaviour::Silent);
-    eventually("it has failed", || stats().filter(|it| it.state != "good"));
-    nodes[STALLED].behave(Behaviour::Honest);
-    eventually("it is back", || stats().filter(|it| it.state == "good"));
+    for (parity, kind) in [
+        (2, OperationKind::Get),
+        (1, OperationKind::Get),
+        (2, OperationKind::Put),
+    ] {
+        let nodes = nodes(4 + u64::from(parity));
+        let config = ClientConfig {
+            connect_timeout_ms: 500,
+            ..config()
+        };
+        let scheme = Scheme::new(4, parity).expect("a scheme");
+        let client = striped_with(config, &nodes.iter().collect::<Vec<_>>(), scheme, BLOCK);
+        let (keys, bytes) = (keys_of(BLOCKS, 7), random_bytes(BLOCK * BLOCKS, 7));
+        fill_up(&nodes, &client, &keys, &bytes);
+        let segments = Memory::of(bytes).segments(BLOCKS, BLOCK);
+        let is_good = || {
+            let stats = client.node_stats().expect("stats");
+            let stalled = stats.iter().find(|it| it.node == nodes[STALLED].entry.id);
+            stalled.expect("a node").state == "good"
+        };
+        nodes[STALLED].behave(Behaviour::Silent);
+        eventually("the node has failed", || {
+            call(&client, kind, &keys, Some(&segments), DEADLINE_MS);
+            (!is_good()).then_some(())
+        });
+        nodes[STALLED].behave(Behaviour::Honest);
+        eventually("the node is back", || is_good().then_some(()));
+    }
 }

@@ -215,6 +215,7 @@ impl ConnectionPool {
         if request.kind == RequestKind::Get
             && let Some(sent_at) = request.sent_at
             && let Some(peer) = self.peers.get_mut(&node)
+            && peer.resumed_at.is_none_or(|it| it <= sent_at)
         {
             peer.latency
                 .note(request.payload_bytes(), sent_at.elapsed());

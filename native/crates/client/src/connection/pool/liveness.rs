@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::ConnectionPool;
+use super::{ConnectionPool, PoolTimer};
 use crate::connection::{Connection, ConnectionFailure};
 use crate::rdma::RdmaState;
 
@@ -66,16 +66,30 @@ impl ConnectionPool {
         }
     }
 
-    /// Makes striped reads prefer other nodes to this one, until it sends something or `until`.
-    pub(crate) fn avoid(&mut self, node: u64, until: Instant) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            peer.avoided_until = Some(until);
+    /// Marks a node as stalled, after `silence` in total. Striped reads then ask it last, but other
+    /// calls may need it, so it fails only once it has been silent for the connect timeout.
+    pub(crate) fn mark_stalled(&mut self, node: u64, silence: Duration, now: Instant) {
+        let deadline = now + self.connect_timeout().saturating_sub(silence);
+        if let Some(peer) = self.peers.get_mut(&node)
+            && peer.usable()
+            && peer.stall_deadline.is_none()
+        {
+            peer.stall_deadline = Some(deadline);
+            self.timers.push(deadline, PoolTimer::Stall(node));
         }
     }
 
-    pub(crate) fn is_avoided(&self, node: u64) -> bool {
-        let until = self.peer(node).and_then(|it| it.avoided_until);
-        until.is_some_and(|until| Instant::now() < until)
+    pub(crate) fn is_stalled(&self, node: u64) -> bool {
+        self.peer(node)
+            .is_some_and(|it| it.stall_deadline.is_some())
+    }
+
+    /// Fails a node whose stall has reached its deadline.
+    pub(crate) fn expire_stall(&mut self, node: u64, now: Instant) {
+        let deadline = self.peer(node).and_then(|it| it.stall_deadline);
+        if deadline.is_some_and(|it| it <= now) {
+            self.fail_silent_node(node, now);
+        }
     }
 
     /// Marks a silent node as failed and breaks all its connections.

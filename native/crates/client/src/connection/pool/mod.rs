@@ -36,6 +36,8 @@ pub(crate) enum PoolTimer {
     Handshake(u64),
     /// The time at which the failed node with this id may be tried again.
     Reconnect(u64),
+    /// The time at which the stalled node with this id fails.
+    Stall(u64),
 }
 
 #[derive(Default)]
@@ -201,7 +203,9 @@ impl ConnectionPool {
 
     /// Whether the pool must be driven even if no operation is running.
     pub(crate) fn has_pending_work(&self, now: Instant) -> bool {
-        self.has_failed_nodes() || self.connections.values().any(|it| it.has_pending_work(now))
+        self.has_failed_nodes()
+            || self.peers().any(|it| it.stall_deadline.is_some())
+            || self.connections.values().any(|it| it.has_pending_work(now))
     }
 
     pub(crate) fn has_seen_epoch_after(&self, epoch: u64) -> bool {
