@@ -117,12 +117,8 @@ class Attributes:
         stat, file = self._stat(node), self._files.find(node)
         if not node.has_outdated_pages:
             return self._cacheable(node, stat)
-        has_readers = file is not None and node.handles > file.direct_handles
-        size = stat[_SIZE]
-        if file and has_readers and size > node.kernel_size and (last := file.read(size - 1, 1)):
-            self._mount.kernel.grow(node, size, bytes(last))
-        else:
-            self._mount.kernel.drop_pages_for_reply(node, size, request.pid)
+        if not (file and self._files.grow_in_kernel(file, stat[_SIZE])):
+            self._mount.kernel.drop_pages_for_reply(node, stat[_SIZE], request.pid)
         return stat, 0.0, 0.0
 
     def _refresh(self, node: Node, *, is_replying: bool = False) -> None:

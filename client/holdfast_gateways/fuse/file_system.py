@@ -53,11 +53,11 @@ class FileSystem:
         self._tree = mount.tree
         self._requests = Requests(mount.tree, mount.posix.count_calls)
         self._files = files = Files(mount)
-        self._locks = Locks(mount, files, lock_lease_s, self._answer)
         attributes = Attributes(mount, files)
         names = Names(mount, files, attributes)
         self._listings = Listings(mount, attributes)
         self.follower = Follower(mount, files, self._listings.open_nodes)
+        self._locks = Locks(mount, files, self.follower, lock_lease_s, self._answer)
         parts = (names, attributes, self._listings, files, self._locks, self)
         self._handlers: dict[str, Callable[..., object]] = {
             name: getattr(part, name) for part in parts for name in part.OPERATIONS.split()

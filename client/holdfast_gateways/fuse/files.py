@@ -7,18 +7,20 @@ import itertools
 import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from threading import Lock
 from time import monotonic
 
 from holdfast import FileStat, PinnedFile
+from holdfast.errors import HoldfastError
 from holdfast_gateways.fuse import protocol
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.handover.inodes import restored_stat, saved_stat
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.open_file import OpenFile
-from holdfast_gateways.fuse.processes import CALLER, sees_results
+from holdfast_gateways.fuse.processes import CALLER, is_another_process, sees_results
 from holdfast_gateways.fuse.protocol import failure
 from holdfast_gateways.fuse.tree import Node
 from holdfast_kvstore.runtime.scratch_file import ScratchFile
@@ -79,6 +81,23 @@ class Files:
         if self._files.get(file.node) is not file:
             file.close()
 
+    def grow_in_kernel(self, file: OpenFile, size: int) -> bool:
+        """Gives the kernel a size to which another client has extended a cached file. Returns
+        whether it did, which also drops the pages."""
+        node = file.node
+        if size <= node.kernel_size or node.handles == file.direct_handles:
+            return False
+        with suppress(OSError, HoldfastError):  # The key may have no right to read.
+            if last := file.read(size - 1, 1):
+                self._mount.kernel.grow(node, size, bytes(last))
+                return True
+        return False
+
+    def drop_outdated_pages(self, file: OpenFile) -> None:
+        """Also updates the kernel's size, behind which it would take others' bytes for zeros."""
+        if not self.grow_in_kernel(file, file.attributes().size):
+            self._mount.kernel.drop_outdated_pages(file.node)
+
     def is_writer(self, number: int) -> bool:
         return self._handles[number].is_writer
 
@@ -109,10 +128,12 @@ class Files:
             # Check now, because the cluster would refuse the write only when the file is closed.
             raise failure(errno.EACCES)
         opened = self.add_handle(node, pinned, since_s, flags)
+        file = self._files[node]
         if is_writer:
-            self._files[node].opener = request.pid
+            file.opener = request.pid
+            self.grow_in_kernel(file, file.size)
         if clears_set_ids:
-            self._files[node].clear_set_ids()
+            file.clear_set_ids()
         return opened
 
     def add_handle(
@@ -278,17 +299,20 @@ class Files:
     def fsync(self, _: FuseRequest, node: Node, number: int) -> None:
         """Makes the file durable. As on Linux, a failure is reported once to each handle."""
         handle, losses = self._handle(number), self._mount.losses
+        file = handle.file
         try:
-            handle.file.commit()
+            file.commit()
             self._mount.posix.flush()
             losses.report(node.number)
-            self._check(handle.file, handle.failures)
+            self._check(file, handle.failures)
         finally:
-            handle.failures = handle.file.failures
+            has_failed, handle.failures = handle.failures != file.failures, file.failures
+            # A mapped page that failed would fail again, and each change that it lacks slows down
+            # its merge.
+            if file.is_mapped and (has_failed or file.lags_far):
+                self.drop_outdated_pages(file)
         if handle.is_writer:
             losses.clear(node.number)
-        if handle.file.lags_far:  # Each change that a mapped page lacks slows down its merge.
-            self._mount.kernel.drop_outdated_pages(node)
 
     def release(self, number: int) -> None:
         """Closes a handle. It commits, because writes to a memory map can come after `flush`."""
@@ -309,6 +333,12 @@ class Files:
     def commit_all(self) -> None:
         for file in list(self._files.values()):
             file.commit()
+
+    def commit_of_caller(self) -> None:
+        """Commits the files that the calling process may have changed."""
+        for file in list(self._files.values()):
+            if (writers := file.writers()) and not is_another_process(CALLER.get(), writers):
+                file.commit()
 
     def expire(self) -> None:
         """Starts to commit the changes that have been dirty for too long. Call it regularly."""
@@ -353,6 +383,8 @@ class Files:
         """Commits every file, or moves its changes to disk if it is unlinked. Changes that are made
         meanwhile may stay in memory."""
         for file in list(self._files.values()):
+            if file.is_mapped:  # The successor could not merge pages that lack a change.
+                self.drop_outdated_pages(file)
             file.settle()
 
     def save(self, state: pb.MountState, descriptors: list[int]) -> None:

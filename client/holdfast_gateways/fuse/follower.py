@@ -54,8 +54,29 @@ class Follower:
         if mount.volume.is_snapshot or mount.key.is_denied:
             return
         files = {it for it in self._files.open_files() if not it.node.is_deleted}
-        unsure = [it for it in files if not mount.is_exact(it.node)]
         has_moved = position != self._position
+        files -= self._refresh(files, has_moved=has_moved).keys()
+        for file in files:
+            if file.has_overtaken_pages and monotonic() - file.node.asked_at_s > _QUIET_S:
+                self._files.drop_outdated_pages(file)
+        self._current = files
+        if has_moved:
+            self._position, self._since_s = position, now_s
+
+    def catch_up(self, files: set[OpenFile]) -> None:
+        """Makes the pages of open files current before it returns. Any thread may call it."""
+        if self._mount.volume.is_snapshot:
+            return
+        files = {it for it in files if not it.node.is_deleted}
+        for error in self._refresh(files, has_moved=True).values():
+            raise error
+        for file in files:
+            if file.has_overtaken_pages:
+                self._files.drop_outdated_pages(file)
+
+    def _refresh(self, files: set[OpenFile], *, has_moved: bool) -> dict[OpenFile, HoldfastError]:
+        """Refreshes the files that others may have changed. Returns the errors worth a retry."""
+        unsure, errors = [it for it in files if not self._mount.is_exact(it.node)], {}
         changed = self._changed_inodes() if has_moved and unsure else set()
         for file in unsure:
             node = file.node
@@ -67,13 +88,8 @@ class Follower:
                     self._files.refresh(file)
                 except (OSError, HoldfastError) as error:
                     if isinstance(error, HoldfastError) and error.retryable:
-                        files.remove(file)
-        for file in files:
-            if file.has_overtaken_pages and monotonic() - file.node.asked_at_s > _QUIET_S:
-                mount.kernel.drop_outdated_pages(file.node)
-        self._current = files
-        if has_moved:
-            self._position, self._since_s = position, now_s
+                        errors[file] = error
+        return errors
 
     def _changed_inodes(self) -> set[int] | None:
         """Returns the inodes that others have changed after `_position`, or None if unknown."""

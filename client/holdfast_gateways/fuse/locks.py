@@ -15,6 +15,7 @@ import structlog
 from holdfast import EntryRef, FileLock, FileRef, FileStat, LockSession
 from holdfast.errors import Expired, HoldfastError, OutcomeUnknown
 from holdfast_gateways.fuse.files import Files
+from holdfast_gateways.fuse.follower import Follower
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.open_file import OpenFile
 from holdfast_gateways.fuse.protocol import DEFERRED, failure
@@ -77,9 +78,12 @@ class Locks:
 
     OPERATIONS = "getlk setlk flock"
 
-    def __init__(self, mount: MountedVolume, files: Files, lease_s: float, answer: Answer) -> None:
+    def __init__(
+        self, mount: MountedVolume, files: Files, follower: Follower, lease_s: float, answer: Answer
+    ) -> None:
         self._mount = mount
         self._files = files
+        self._follower = follower
         self._lease_s = lease_s
         self._answer = answer
         self._lock = Lock()
@@ -315,10 +319,11 @@ class Locks:
     def _revalidate(self, file: OpenFile, entry: FileStat | None, is_first: bool) -> None:
         node = file.node
         if is_first:  # Programs may use this lock to guard other files too.
+            self._follower.catch_up(set(self._files.open_files()) - {file})
             self._mount.doubt_attributes(self._files.open_nodes())
         if entry is not None and entry.etag != node.etag:
             file.refresh()
-        self._mount.kernel.drop_outdated_pages(node)
+        self._files.drop_outdated_pages(file)
 
     def _ask(
         self, node: Node, wanted: FileLock, *, test_only: bool
@@ -375,6 +380,8 @@ class Locks:
             return
         file = self._file(node)
         file.commit()
+        if (0, _END) in holdings.ranges.get(key, ()):  # A lock file guards other files.
+            self._files.commit_of_caller()
         with self._mutex(node, released):
             holdings = self._held.get(node)
             if holdings and key in holdings.handles and handle in (None, holdings.handles[key]):

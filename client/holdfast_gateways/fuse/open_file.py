@@ -58,8 +58,8 @@ class OpenFile:
         """The thread that last opened the file for writing, until the file is changed or closed."""
         self._overtaken_at = node.generation
         """The generation that began with the last known change by another client."""
-        self._foreign = ForeignChanges(node.generation)
-        self._is_mapped = False
+        self._foreign = ForeignChanges(node, self._layers)
+        self.is_mapped = False
         self.failures = 0
         self.errno = 0
         self.direct_handles = 0
@@ -100,7 +100,8 @@ class OpenFile:
         So are pages of a memory map that lack another client's change, which the commit merges.
         """
         with self._lock:
-            is_due = any(it.is_append for it in self._layers()) or self._lacks(start, length)
+            has_appends = any(it.is_append for it in self._layers())
+            is_due = has_appends or self._foreign.is_lacked(start, start + length)
         if is_due:
             self.commit()
         try:
@@ -109,19 +110,16 @@ class OpenFile:
             self.refresh(is_expired=True)
             return self._read(start, length, is_cached)
 
-    def _lacks(self, start: int, length: int) -> bool:
-        return any(self._foreign.is_lacked_by(it, start, start + length) for it in self._layers())
-
     def _read(self, start: int, length: int, is_cached: bool) -> memoryview | bytes | bytearray:
         with self._lock:
-            if is_cached and not self._lacks(start, length):
-                self._foreign.note_loaded(start, start + length, self.node.cached_generation)
             content, size, overlays = self._content, self._content.size, []
             for changes in self._layers():
                 if changes.is_append and not self.node.is_deleted:
                     break
                 size = changes.overlay.size(size)
                 overlays += [changes.overlay] if changes.overlay else []
+            if is_cached:
+                self._foreign.note_read(start, start + length, size)
             end = min(start + length, size)
         if start >= end:
             return b""
@@ -190,28 +188,26 @@ class OpenFile:
 
     @property
     def lags_far(self) -> bool:
-        """Whether pages of a memory map may lack many changes of other clients."""
-        return self._is_mapped and self._overtaken_at - self.node.cached_generation > _LAG_MAX
+        """Whether cached pages may lack many changes of other clients."""
+        return self._overtaken_at - self.node.cached_generation > _LAG_MAX
 
     def writers(self) -> set[int]:
         with self._lock:
             return {thread for changes in self._layers() for thread in changes.writers}
 
     def write(self, offset: int, data: bytes, *, is_append: bool, is_mapped: bool) -> None:
-        with self._lock:  # A merge would take a write of an earlier value for an untouched byte.
-            is_due = not is_mapped and self._lacks(offset, len(data))
-        if is_due:
-            self.commit()
         self._lock_for_change(is_append=is_append)
         try:
-            start, cached = self.size if is_append else offset, self.node.cached_generation
+            start = self.size if is_append else offset
             _check_size(end := start + len(data))
-            self._change(is_append=is_append).overlay.write(start, data)
+            changes = self._change(is_append=is_append)
             if is_mapped:
-                self._is_mapped = True
-                self._pending.mapped |= self._foreign.loaded_at(start, end, cached)
-            elif not is_append:
-                self._foreign.note_loaded(start, end, cached)
+                self.is_mapped = True
+                changes.write_pages(start, data, self._foreign.loaded_at(start, end))
+            else:
+                changes.overlay.write(start, data)
+                if not is_append:
+                    self._foreign.note_written(changes, start, end)
         finally:
             self._lock.release()
         if start != offset:  # The kernel has cached the data at an outdated end of the file.
@@ -222,6 +218,7 @@ class OpenFile:
         self._lock_for_change()
         try:
             self._change().overlay.truncate(size)
+            self._foreign.note_written(self._pending, size, FILE_BYTES_MAX)
         finally:
             self._lock.release()
 
@@ -233,7 +230,8 @@ class OpenFile:
         try:
             overlay = self._change().overlay
             if is_zeroed:
-                overlay.punch(start, min(end, self.size))
+                overlay.punch(start, last := min(end, self.size))
+                self._foreign.note_written(self._pending, start, last)
             if may_grow:
                 overlay.end = max(overlay.end, end)
         finally:
@@ -323,9 +321,7 @@ class OpenFile:
             if self._note(pinned.info, since_s, is_written=is_written) and not is_replying:
                 self._mount.kernel.drop_attributes(self.node)
             if self._overtaken_at != overtaken_at and isinstance(old, StoredContent):
-                mapped = [min(it.mapped.values()) for it in self._layers() if it.mapped]
-                oldest = min([*mapped, self.node.cached_generation])
-                self._foreign.add(self._overtaken_at, old.pinned, pinned, written, oldest)
+                self._foreign.add(old.pinned, pinned, written)
         (pinned if is_same else old).close()
 
     def _note(self, entry: FileStat, since_s: float, *, is_written: bool) -> bool:
@@ -466,9 +462,11 @@ class OpenFile:
     def _merge(self, changes: Changes, is_contended: bool) -> PinnedFile[FileStat] | None:
         """Brings pages of a memory map up to date. Returns the version that they now depend on."""
         assert isinstance(self._content, StoredContent)
-        base = self._content.pinned
-        self._foreign.merge_into(changes)
-        changes.mapped = dict.fromkeys(changes.mapped, self.node.generation)
+        base, size = self._content.pinned, changes.overlay.size(self._content.size)
+        self._foreign.merge_into(changes, size)
+        with self._lock:
+            changes.overlay.clip(size)
+            changes.mapped = dict.fromkeys(changes.mapped, self.node.generation)
         # Whole pages could lose for ever against a client that keeps writing one of them.
         if is_contended and (changed := changed_bytes(changes.overlay, base)) is not None:
             with self._lock:

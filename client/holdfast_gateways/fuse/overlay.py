@@ -8,6 +8,7 @@ from operator import attrgetter
 from typing import Any
 
 from holdfast import FileStat
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 
 _START, _END = attrgetter("start"), attrgetter("end")
 _RANGE_COST_BYTES = 8192
@@ -75,10 +76,14 @@ class Overlay:
             self.ranges.insert(self._clear(start, end), Range(start, end, None))
 
     def truncate(self, size: int) -> None:
-        if self.ranges and self.ranges[-1].end > size:
-            self._clear(size, self.ranges[-1].end)
+        self.clip(size)
         self.cut = size if self.cut is None else min(self.cut, size)
         self.end = size
+
+    def clip(self, size: int) -> None:
+        """Drops the ranges beyond `size`."""
+        if self.ranges and self.ranges[-1].end > size:
+            self._clear(size, self.ranges[-1].end)
 
     def spans(self) -> list[tuple[int, int]]:
         """Returns the (start, end) of each changed range."""
@@ -145,7 +150,25 @@ class Changes:
     began_at_s: float = 0.0
     mapped: dict[int, int] = field(default_factory=dict)
     """By their offsets, the `Node.generation` of the pages that a memory map has written."""
+    explicit: list[tuple[int, int]] = field(default_factory=list)
+    """Once there are mapped pages, the ranges that were written or punched without a memory map."""
     writers: set[int] = field(default_factory=set)
+
+    def write_pages(self, offset: int, data: bytes, generations: dict[int, int]) -> None:
+        """Adds pages of a memory map, which never extend a file."""
+        if not self.mapped:
+            self.explicit = self.overlay.spans()
+        end = self.overlay.end
+        self.overlay.write(offset, data)
+        self.overlay.end = end
+        self.mapped |= generations
+
+    def explicit_spans(self) -> list[tuple[int, int]]:
+        """Returns the ranges that replace others' changes, whatever their bytes are."""
+        if self.is_append:
+            return []
+        cut = [] if self.overlay.cut is None else [(self.overlay.cut, FILE_BYTES_MAX)]
+        return [*(self.explicit if self.mapped else self.overlay.spans()), *cut]
 
     def applied_to(self, entry: FileStat) -> FileStat:
         attributes = {**self.attributes, "ctime_ns": self.ctime_ns}

@@ -389,7 +389,7 @@ def test_a_managing_key_sheds_no_quota_or_audit_level(client, volume_name, limit
 def test_a_key_that_cannot_read_cannot_confirm_a_guess_of_a_range(volume, under):
     volume.put("a", b"secret")
     with volume.posix.open(FileRef("a")) as file:
-        guess = {"if_match": "another", "ranges_id": file.ranges_id([(0, 2000)])}
+        guess = {"if_match": "another", "ranges_id": file.ranges_id([(0, 2000)]), "size_min": 2000}
     with pytest.raises(holdfast.errors.ConditionFailed):
         under("write").posix.update(FileRef("a"), [FileWrite(0, bytes(2000))], **guess)
     under("read,write").posix.update(FileRef("a"), [FileWrite(0, bytes(2000))], **guess).close()

@@ -202,3 +202,8 @@ def test_an_update_can_depend_on_its_ranges_alone(local):
     with pytest.raises(holdfast.errors.ConditionFailed):
         posix.update(file, writes, **condition)
     assert local.get("f")[20479:20480] == b"o"
+    with posix.update(file, size=50_000) as base:
+        hole = {"if_match": base.info.etag, "ranges_id": base.ranges_id([(40_000, 40_001)])}
+    posix.update(file, size=35_000).close()
+    with pytest.raises(holdfast.errors.ConditionFailed):
+        posix.update(file, [FileWrite(40_000, b"m")], **hole)

@@ -1,6 +1,8 @@
 """Two mounts write one page through shared memory maps."""
 
 import contextlib
+import ctypes
+import errno
 import fcntl
 import mmap
 import os
@@ -144,6 +146,109 @@ def test_a_map_may_undo_a_change_that_it_has_seen(shared, stored):
             mapped[0] = 1 - seen
             mapped.flush()
             assert stored()[0] == 1 - seen
+
+
+def write_elsewhere(shared, offset, data):
+    shared.volume.write(shared.prefix + "f", offset, data)
+
+
+def punch(descriptor, offset, length):
+    arguments = descriptor, 3, ctypes.c_long(offset), ctypes.c_long(length)
+    assert ctypes.CDLL(None).fallocate(*arguments) == 0
+
+
+@pytest.mark.parametrize("is_learned", [False, True])
+@pytest.mark.parametrize("value", [0, 2, "hole"])
+def test_a_map_does_not_undo_a_later_write_of_its_mount(shared, stored, value, is_learned):
+    with opened(shared.a) as (own, mapped):
+        assert mapped[0] == 0
+        write_elsewhere(shared, 0, b"\1\1")
+        if is_learned:
+            mapped[100] = 1
+            mapped.flush()
+        if value == "hole":
+            punch(own, 0, 1)
+        else:
+            os.pwrite(own, bytes([value]), 0)
+        for number in (8, 9):
+            mapped[100] = number
+            mapped.flush()
+            assert (*stored()[:2], stored()[100]) == (0 if value == "hole" else value, 1, number)
+
+
+@pytest.mark.parametrize("learns_by", ["lock", "open", "commit"])
+def test_a_map_keeps_what_another_client_has_appended_to_its_last_page(shared, stored, learns_by):
+    shared.volume.put(shared.prefix + "f", b"x" * 100)
+    with opened(shared.a) as (own, mapped):
+        write_elsewhere(shared, 100, b"appended")
+        if learns_by == "lock":
+            fcntl.lockf(own, fcntl.LOCK_EX)
+        elif learns_by == "open":
+            (shared.a / "f").open("r+b").close()
+        else:
+            os.pwrite(own, b"x", 50)
+            os.fsync(own)
+        mapped[0] = 1
+        os.pwrite(own, b"z", 200)
+        mapped.flush()
+        assert stored() == (b"\1" + b"x" * 99 + b"appended").ljust(200, b"\0") + b"z"
+
+
+@pytest.mark.parametrize("is_sparse", [False, True])
+def test_a_map_does_not_undo_a_truncation(shared, stored, is_sparse):
+    shared.volume.put(shared.prefix + "f", b"" if is_sparse else b"x" * 3 * 4096)
+    os.truncate(shared.a / "f", 3 * 4096)
+    with opened(shared.a) as (_, mapped):
+        mapped[4096] = 9
+        shared.volume.truncate(shared.prefix + "f", 4100)
+        mapped.flush()
+    assert (len(stored()), stored()[4096]) == (4100, 9)
+
+
+def test_a_map_that_changes_a_byte_to_an_outdated_value_is_stored_or_told(shared, stored):
+    with opened(shared.a) as (_, mapped):
+        for value in (1, 2):
+            mapped[100] = value
+            write_elsewhere(shared, 0, bytes([value]))
+            mapped.flush()
+        # The mount may have refreshed the page, and nobody can see a write that changes nothing.
+        mapped[0] = expected = 0 if mapped[0] == 1 else 1
+        try:
+            mapped.flush()
+        except OSError as error:
+            expected = 2 if error.errno == errno.EIO else None
+        assert stored()[0] == expected
+        mapped[100] = 3
+        mapped.flush()
+        assert (stored()[0], stored()[100]) == (expected, 3)
+
+
+def test_a_map_may_undo_a_value_that_another_client_has_written_too(shared, stored):
+    with opened(shared.a) as (_, mapped):
+        assert mapped[0] == 0
+        write_elsewhere(shared, 0, b"\1")
+        for value in (1, 0):
+            mapped[0] = value
+            mapped.flush()
+            assert stored()[0] == value
+
+
+@pytest.mark.parametrize("is_mapped", [False, True])
+def test_a_lock_file_guards_another_file_that_stays_open(shared, stored, is_mapped):
+    with contextlib.ExitStack() as stack:
+        sides = [
+            (*stack.enter_context(opened(it)), stack.enter_context((it / "lock").open("w")))
+            for it in (shared.a, shared.b)
+        ]
+        for descriptor, mapped, lock in sides * 10:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if is_mapped:
+                mapped[0] += 1
+                mapped.flush()
+            else:
+                os.pwrite(descriptor, bytes([os.pread(descriptor, 1, 0)[0] + 1]), 0)
+            fcntl.flock(lock, fcntl.LOCK_UN)
+    assert stored()[0] == 20
 
 
 def test_a_map_that_grows_its_file_gets_past_a_busy_writer_of_its_page(shared, stored):

@@ -207,8 +207,8 @@ class Posix:
             session: Refuses the update if this session has lost its locks.
             if_match: Raises ConditionFailed unless the file has this ETag.
             ranges_id: Lets another ETag pass if the written ranges, in ascending order, still have
-                this `PinnedFile.ranges_id`. It is ignored below feature level 11, and may be for
-                a write within the first KiB.
+                this `PinnedFile.ranges_id`, and end within the file or `size_min`. It is ignored
+                below feature level 11, and may be for a write within the first KiB.
             ctime_ns: When the change was made, if that was before this call. By default, and below
                 feature level 10, the file gets the cluster's time.
             attributes: Are set last. By default, `mtime_ns` is the cluster's time.

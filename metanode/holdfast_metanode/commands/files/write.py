@@ -101,6 +101,9 @@ def _has_unchanged_ranges(batch: Batch, editor: VolumeEditor, operation: ops.Upd
     if any(end > start for (_, end), (start, _) in pairwise(ranges)):
         return False
     rules.check_file_size(ranges[-1][1])
+    # The digest of a hole stays the same when a truncation removes the hole.
+    if ranges[-1][1] > max(node.inode.size, operation.size_min):
+        return False
     inline, extents = node.inode.inline, ExtentTree(batch.writer, node.inode.extents)
     digests = [layout.layout_digest(inline, extents.between(*it), *it) for it in ranges]
     editor.tree.lookups += extents.loaded // 4
