@@ -62,6 +62,8 @@ class Attributes:
         and also makes the kernel ignore the attributes in this reply.
         """
         stat = self._stat(node)  # First, so that it is not newer than what the check has seen.
+        if (file := self._files.find(node)) and self._files.grow_in_kernel(file, stat[_SIZE]):
+            return stat, 0.0, name_s
         if not node.has_outdated_pages:
             return self._cacheable(node, stat, name_s)
         self._mount.kernel.drop_outdated_pages(node)
@@ -115,9 +117,9 @@ class Attributes:
         else:
             self._refresh(node, is_replying=True)
         stat, file = self._stat(node), self._files.find(node)
-        if not node.has_outdated_pages:
-            return self._cacheable(node, stat)
         if not (file and self._files.grow_in_kernel(file, stat[_SIZE])):
+            if not node.has_outdated_pages:
+                return self._cacheable(node, stat)
             self._mount.kernel.drop_pages_for_reply(node, stat[_SIZE], request.pid)
         return stat, 0.0, 0.0
 
@@ -182,7 +184,7 @@ class Attributes:
     def _truncate_by_name(
         self, request: FuseRequest, node: Node, size: int, attributes: dict[str, Any]
     ) -> None:
-        handle, _ = self._files.open(request, node, os.O_WRONLY, False)
+        handle, _ = self._files.open_handle(request, node, os.O_WRONLY)
         try:
             file = self._files.find(node)
             assert file is not None

@@ -110,6 +110,15 @@ class Files:
     def open(
         self, request: FuseRequest, node: Node, flags: int, clears_set_ids: bool
     ) -> tuple[int, int]:
+        opened = self.open_handle(request, node, flags)
+        file = self._files[node]
+        if self.is_writer(opened[0]):
+            self.grow_in_kernel(file, file.size)
+        if clears_set_ids:
+            file.clear_set_ids()
+        return opened
+
+    def open_handle(self, request: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
         """Opens a file. Without a subtree lease it asks the cluster (close-to-open consistency)."""
         mount, since_s = self._mount, monotonic()
         pinned: PinnedFile[FileStat] | None
@@ -128,12 +137,8 @@ class Files:
             # Check now, because the cluster would refuse the write only when the file is closed.
             raise failure(errno.EACCES)
         opened = self.add_handle(node, pinned, since_s, flags)
-        file = self._files[node]
         if is_writer:
-            file.opener = request.pid
-            self.grow_in_kernel(file, file.size)
-        if clears_set_ids:
-            file.clear_set_ids()
+            self._files[node].opener = request.pid
         return opened
 
     def add_handle(

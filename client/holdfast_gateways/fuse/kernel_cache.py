@@ -65,6 +65,8 @@ class KernelCache:
         self._tree = tree
         self._posix = posix
         self._lock = Lock()
+        self._growth_lock = Lock()
+        """Keeps `grow` from storing a byte that a program can already have changed."""
         self._grants: dict[Node, _Grant] = {}
         self._absent: deque[tuple[float, int, str]] = deque()
         """The names that the kernel may have cached as absent, each with the time of the reply."""
@@ -257,7 +259,8 @@ class KernelCache:
         self._drop(node, data=False)
 
     def drop_pages(self, node: Node) -> None:
-        """Drops an inode's cached pages. Waits for its I/O, so never call it in a read or write."""
+        """Drops an inode's cached pages. It waits for the inode's I/O, so never call it in a read,
+        a write or a setattr, during which the kernel holds back the writing of pages."""
         self._drop(node, data=True)
 
     def drop_outdated_pages(self, node: Node) -> None:
@@ -274,11 +277,13 @@ class KernelCache:
         """
         generation = node.generation
         self.drop_pages(node)
-        if self._session is not None:
-            with suppress(OSError):
-                self._session.store(node.number, size - 1, last_byte)
+        with self._growth_lock:
+            if self._session is not None and size > node.kernel_size:
+                with suppress(OSError):
+                    self._session.store(node.number, size - 1, last_byte)
+                node.kernel_size = size
         self.drop_pages(node)  # A write may have changed that byte meanwhile.
-        node.kernel_size, node.cached_generation = size, generation
+        node.cached_generation = generation
 
     def drop_pages_for_reply(self, node: Node, size: int, thread: int) -> None:
         """Prepares the reply to a getattr of an open file whose cached pages are outdated.

@@ -7,6 +7,7 @@ import fcntl
 import mmap
 import os
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -43,6 +44,7 @@ with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         mapped[at + done : at + done + 300_000] = data[done : done + 300_000]
         mapped.flush()
 """
+TRUNCATE = "import os, sys; os.truncate(sys.argv[1], 100)"
 TURNS = """
 import fcntl, mmap, sys
 with open(sys.argv[1], "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
@@ -203,6 +205,36 @@ def test_a_map_does_not_undo_a_truncation(shared, stored, is_sparse):
         shared.volume.truncate(shared.prefix + "f", 4100)
         mapped.flush()
     assert (len(stored()), stored()[4096]) == (4100, 9)
+
+
+def test_a_dirty_file_that_another_client_has_extended_can_be_truncated_by_name(shared, stored):
+    with opened(shared.a) as (own, mapped):
+        mapped[0] = 1
+        write_elsewhere(shared, 4096, b"appended")
+        # No lookup of this path updates the size first. A process can be killed if the call hangs.
+        with python(TRUNCATE, f"/proc/{os.getpid()}/fd/{own}") as truncating:
+            assert truncating.wait(WAIT_S) == 0
+        mapped.flush()
+    assert stored() == b"\1" + bytes(99)
+
+
+def test_a_map_keeps_the_last_byte_of_a_file_that_many_open_while_it_grows(shared):
+    def open_often(path):
+        for _ in range(3):
+            path.open("r+b").close()
+
+    with ThreadPoolExecutor(6) as pool:
+        for number in range(rounds(10, 400)):
+            name, path = f"{shared.prefix}{number}", shared.a / str(number)
+            shared.volume.put(name, b"x" * 100)
+            with path.open("rb"):
+                shared.volume.write(name, 100, b"x" * 4900)
+                opens = pool.map(open_often, [path] * 6)
+                with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+                    mapped[4999] = 2
+                    list(opens)
+                    mapped.flush()
+            assert shared.volume.get(name) == b"x" * 4999 + b"\2"
 
 
 def test_a_map_that_changes_a_byte_to_an_outdated_value_is_stored_or_told(shared, stored):
