@@ -154,6 +154,8 @@ class Wheel:
     version: str
     is_built_here: bool = False
     """Whether its makers publish only a source archive."""
+    python: str = ""
+    """The version of Python to install it for, if it has no build for this one."""
 
     def __str__(self) -> str:
         return f"{self.package} {self.version} from PyPI"
@@ -167,7 +169,8 @@ class Wheel:
         pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade")
         form = "--no-binary" if self.is_built_here else "--only-binary"
         wheel = (form, self.package, f"{self.package}=={self.version}")
-        run((*pip, "--target", str(self._folder()), *wheel), INSTALL_LIMIT_S)
+        python = ("--python-version", self.python) if self.python else ()
+        run((*pip, *python, "--target", str(self._folder()), *wheel), INSTALL_LIMIT_S)
         (self._folder() / "installed").touch()
 
     def _folder(self) -> Path:

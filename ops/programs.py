@@ -41,7 +41,9 @@ _FRANZ_GO = (
 )
 _CSI_SANITY = ("github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.6.0",)
 _GIT_OMITS = ("CURL", "EXPAT", "GETTEXT", "OPENSSL", "PERL", "PYTHON", "TCLTK")
-_GIT_BUILD = ("make", "--jobs=2", "CFLAGS=-O1", "USE_NSEC=1", *(f"NO_{it}=1" for it in _GIT_OMITS))
+_GIT_CFLAGS = "CFLAGS=-O1 -std=gnu17"
+"""Debian's git uses a name that C23 has reserved."""
+_GIT_BUILD = ("make", "--jobs=2", _GIT_CFLAGS, "USE_NSEC=1", *(f"NO_{it}=1" for it in _GIT_OMITS))
 """With `USE_NSEC`, git notices every change of a file's times, also one within the same second."""
 _KAFKA_APPLICATIONS = (
     "org.apache.kafka:kafka-streams:4.4.0",
@@ -63,7 +65,7 @@ _SPARK = (
 PROGRAMS: dict[str, tuple[Group, Source]] = {
     "aws": ("test", CondaForge("awscli", "2.36.47")),
     "chromium": ("full", Debian("chromium")),
-    "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2")),
+    "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2", python="3.11")),
     "containerd": ("full", UnpackedDebian("containerd")),
     "coreutils": ("test", CondaForge("coreutils", "9.11")),
     "cpython-source": ("full", DebianSource("python3.11")),

@@ -9,6 +9,7 @@ import pytest
 
 import holdfast
 from tests.support.fuse.mounts import Mount, watchdog
+from tests.support.patience import PATIENT
 from tests.support.privileges import require_fuse
 
 _numbers = itertools.count()
@@ -26,18 +27,24 @@ def _no_hanging(request):
         yield
 
 
-@pytest.fixture(scope="package")
-def mounts(flash_cluster, client, tmp_path_factory):
-    volume, folder = client.volume("mounted", create=True), tmp_path_factory.mktemp("mounts")
+@contextlib.contextmanager
+def _mounted(cluster, client, folder):
+    volume = client.volume("mounted", create=True)
     # Other users need a line in /etc/fuse.conf for this option.
     options = ["--allow-other"] if os.geteuid() == 0 else []
     modes = {"durable": [], "write-back": ["--write-back"], "other": []}
     started = {
-        name: Mount(flash_cluster, "mounted", folder / name, *options, *mode)
+        name: Mount(cluster, "mounted", folder / name, *options, *mode)
         for name, mode in modes.items()
     }
     with contextlib.ExitStack() as stack:
         yield volume, {name: stack.enter_context(mount) for name, mount in started.items()}
+
+
+@pytest.fixture(scope="package")
+def mounts(flash_cluster, client, tmp_path_factory):
+    with _mounted(flash_cluster, client, tmp_path_factory.mktemp("mounts")) as mounted:
+        yield mounted
 
 
 @pytest.fixture
@@ -60,6 +67,16 @@ def _shared(mounts, mode):
 def shared(mounts, request):
     """One directory: as `a` in a mount of either mode, as `b` in another, and as `prefix`."""
     return _shared(mounts, request.param)
+
+
+@pytest.fixture(params=["durable", "write-back"])
+def shared_alone(own_cluster, tmp_path, request):
+    """As `shared`, in a cluster of the test's own."""
+    with (
+        own_cluster.connect(timeouts=PATIENT) as client,
+        _mounted(own_cluster, client, tmp_path) as mounted,
+    ):
+        yield _shared(mounted, request.param)
 
 
 @pytest.fixture

@@ -319,11 +319,13 @@ def test_programs_that_write_different_bytes_at_the_same_time_lose_none(shared, 
     assert stored() == (b"\1" * 2 * count).ljust(4096, b"\0")
 
 
-def test_programs_that_fill_their_halves_at_the_same_time_lose_nothing(shared, stored):
-    half = 300_000 * rounds(60, 200)
+def test_programs_that_fill_their_halves_at_the_same_time_lose_nothing(shared_alone):
+    shared, half = shared_alone, 300_000 * rounds(60, 200)
+    shared.volume.put(shared.prefix + "f", b"")
     os.truncate(shared.a / "f", 2 * half)
     run_both(PARTS, (shared.a / "f", 0, half), (shared.b / "f", half, half))
-    is_whole = stored() == random.Random(0).randbytes(half) + random.Random(half).randbytes(half)
+    stored = shared.volume.get(shared.prefix + "f")
+    is_whole = stored == random.Random(0).randbytes(half) + random.Random(half).randbytes(half)
     assert is_whole
 
 
