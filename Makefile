@@ -30,7 +30,7 @@ proto_sources := $(wildcard proto/holdfast_proto/*.proto)
 engines := $(patsubst ops/engines/%.lock,%,$(wildcard ops/engines/*.lock))
 # Makes the build hook take the native module that is built already.
 with_native = HOLDFAST_NATIVE_WHEEL="$$(echo "$(CURDIR)"/build/wheel/*.whl)"
-python_code := proto kvstore datanode metanode client bench ops
+python_code := proto kvstore datanode metanode client gateways cli bench ops
 
 # ---------------------------------------------------------------- what a person runs
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
-SOURCES = ("proto", "kvstore", "datanode", "metanode", "client")
+SOURCES = ("proto", "kvstore", "datanode", "metanode", "client", "gateways", "cli")
 VLLM_METADATA = "Metadata-Version: 2.1\nName: vllm\nVersion: 0.32.0+cpu\n"
 
 

@@ -3,7 +3,7 @@
 from tests.support.source_files import ROOT, repository_files
 
 FOLDERS = {
-    *("proto", "kvstore", "datanode", "metanode", "client", "native"),
+    *("proto", "kvstore", "datanode", "metanode", "client", "gateways", "cli", "native"),
     *("tests", "bench", "ops", "docs", ".ci"),
 }
 FILES = {"pyproject.toml", "Makefile", "README.md", "CHANGELOG.md", "LICENSE"}

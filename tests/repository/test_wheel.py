@@ -13,7 +13,7 @@ import pytest
 from holdfast_kvstore.version import VERSION
 from tests.support.source_files import ROOT, repository_files
 
-PACKAGE_FOLDERS = ("proto", "kvstore", "datanode", "metanode", "client")
+PACKAGE_FOLDERS = ("proto", "kvstore", "datanode", "metanode", "client", "gateways", "cli")
 
 
 def build(target: str, source: Path, folder: Path) -> Path:

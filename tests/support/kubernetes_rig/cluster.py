@@ -74,7 +74,7 @@ class Cluster:
         """Makes `ops/` and `holdfast` in `shell` those of this checkout."""
         (self.node.folder / "ops").unlink(missing_ok=True)
         (self.node.folder / "ops").symlink_to(checkout / "ops")
-        packages = ("site", "client", "datanode", "kvstore", "metanode", "proto")
+        packages = ("site", "cli", "gateways", "client", "datanode", "kvstore", "metanode", "proto")
         path = ":".join(str(checkout / it) for it in packages)
         command = shlex.join(["env", f"PYTHONPATH={path}", sys.executable, "-m", "holdfast"])
         (self.node.folder / "profile").write_text(f'holdfast() {{ {command} "$@"; }}\n')
