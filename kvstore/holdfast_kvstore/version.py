@@ -1,3 +1,3 @@
 """The version of Holdfast. The build reads it here, and a test checks the files that repeat it."""
 
-VERSION = "0.4.0"
+VERSION = "0.5.0"

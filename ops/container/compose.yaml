@@ -8,7 +8,7 @@
 name: holdfast
 
 x-container: &container
-  image: holdfast:0.4.0
+  image: holdfast:0.5.0
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
