@@ -7,7 +7,6 @@ exported whole, because their functions' short names need the module's name in f
 from typing import TYPE_CHECKING
 
 from holdfast_kvstore.errors import *
-from holdfast_kvstore.runtime import moved_modules as _moved_modules  # noqa: F401
 from holdfast_kvstore.runtime.lazy_exports import lazy_exports as _lazy_exports
 
 _EXPORTS = {

@@ -22,8 +22,8 @@ from typer.main import get_command
 import holdfast
 import holdfast_proto
 from holdfast._context import Context
-from holdfast.cli.app import app
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.app import app
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_datanode import DataNodeConfig
 from holdfast_metanode.config import MetanodeConfig
 
@@ -121,14 +121,6 @@ def rpcs() -> Iterator[str]:
             yield from (f"{enum.name}.{value.name}={value.number}" for value in enum.values)
 
 
-def modules() -> Iterator[str]:
-    """The modules without an underscore at the start of any part of their name."""
-    for path in _ROOT.glob("*/holdfast*/**/*.py"):
-        name = ".".join(path.relative_to(_ROOT).with_suffix("").parts[1:]).removesuffix(".__init__")
-        if "._" not in name and not name.startswith("holdfast_native"):
-            yield name
-
-
 def declared_metrics() -> Iterator[str]:
     """The names in the reference, which also has those of gateways and of rare events."""
     for page in _ROOT.glob("docs/reference/metrics.md"):
@@ -143,4 +135,4 @@ def declared_metrics() -> Iterator[str]:
 LISTS = (names, commands, settings, rpcs, declared_metrics)
 
 if __name__ == "__main__":
-    print(json.dumps({each.__name__: list(each()) for each in (*LISTS, modules)}))
+    print(json.dumps({each.__name__: list(each()) for each in LISTS}))

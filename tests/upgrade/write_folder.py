@@ -22,7 +22,7 @@ from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.toml_text import toml_text
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore import load_secret
 from holdfast_proto import meta_pb2 as pb
 from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents

@@ -10,7 +10,6 @@ import os
 import sys
 from collections.abc import Iterator
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +17,7 @@ import typer.main
 
 from holdfast import AdminClient, Tls
 from holdfast.errors import HoldfastError
+from holdfast_cli.app import app
 from holdfast_proto import meta_pb2
 
 SECRETS = Path("/etc/holdfast/secrets")
@@ -53,8 +53,7 @@ def address_problem(name: str, options: dict[str, Any], port: int) -> str:
 
 def check_gateway(arguments: list[str], port: int, *, has_files: bool) -> None:
     """Raises HoldfastError, or exits, if it finds a fault in a gateway's command line."""
-    module = "holdfast_cli.app" if find_spec("holdfast_cli") else "holdfast.cli.app"  # In 0.2.0.
-    command: Any = typer.main.get_command(import_module(module).app)
+    command: Any = typer.main.get_command(app)
     name = arguments[1]
     gateway = command.commands["gateway"].commands[name]
     options: dict[str, Any] = {}
@@ -65,7 +64,7 @@ def check_gateway(arguments: list[str], port: int, *, has_files: bool) -> None:
         sys.exit(f"gateways.{name}.args: the gateway would exit instead of serving")
     if problem := address_problem(name, options, port):
         sys.exit(f"gateways.{name}.args: {problem}")
-    if has_files and "check" in options:  # 0.2.0 lacks the option.
+    if has_files:
         gateway.callback = callback
         run_command(command, [*arguments[:2], "--check", *arguments[2:]])
 
