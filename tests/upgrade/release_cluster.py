@@ -51,7 +51,7 @@ def runs_release(pid: int) -> bool:
 
 
 class Load:
-    """A process that runs `kv_load` or `volume_load`."""
+    """A process that runs `kv_load`, `mixed_load` or `volume_load`."""
 
     def __init__(
         self, name: str, cluster: ReleaseCluster, *, is_release: bool, program: str = "kv_load"
@@ -83,15 +83,16 @@ class Load:
 
 
 class ReleaseCluster:
-    """Three metadata nodes, and three data nodes with flash."""
+    """Three metadata nodes, and three data nodes with flash. Without `commit`, this build runs."""
 
-    def __init__(self, folder: Path, commit: str) -> None:
-        self.as_release = as_release(commit)
+    def __init__(self, folder: Path, commit: str = "", host: str = "127.0.0.1") -> None:
+        self.as_release = as_release(commit) if commit else ()
         self.folder = folder
         self.key_file = folder / "tenant.key"
         self._secret = f"file:{folder / 'secret'}"
-        write_private(folder / "secret", secrets.token_hex(32))
-        addresses = [f"127.0.0.1:{port}" for port in free_ports(6)]
+        if not (folder / "secret").exists():
+            write_private(folder / "secret", secrets.token_hex(32))
+        addresses = [f"{host}:{port}" for port in free_ports(6)]
         self.members = addresses[:3]
         self.admin = AdminClient(self.members, load_secret(self._secret), 30)
         self.metadata_nodes = [self._metadata_node(number) for number in (1, 2, 3)]
@@ -102,7 +103,8 @@ class ReleaseCluster:
         for daemon in self.daemons:
             daemon.start()
         wait_for("the start of the cluster", self.is_settled, DEADLINE_S)
-        write_private(self.key_file, self.admin.create_tenant("load").api_key)
+        if not self.key_file.exists():
+            write_private(self.key_file, self.admin.create_tenant("load").api_key)
 
     def stop(self) -> None:
         for daemon in self.daemons:
@@ -151,6 +153,9 @@ class ReleaseCluster:
         config = {
             "member": {"id": number, "data": data, "listen": self.members[number - 1]},
             "cluster": {"secret": self._secret, "initial_members": members, "groups": 64},
+            # Only the third member checkpoints a short log, so that an upgrade meets both kinds.
+            "raft": {"compact_entries": 300, "keep_entries": 50} if number == 3 else {},
+            "volumes": {"gc_grace_s": 3600},
         }
         return self._daemon(f"meta-{number}", "holdfast_metanode", config)
 
@@ -170,7 +175,7 @@ class ReleaseCluster:
 
     def _daemon(self, name: str, module: str, config: dict[str, object]) -> ExecutedDaemon:
         path = self.folder / name / "config.toml"
-        path.parent.mkdir()
+        path.parent.mkdir(exist_ok=True)
         path.write_text(tomli_w.dumps(config))
         daemon = ExecutedDaemon(name, module, path, self.folder / f"{name}.log")
         daemon.launcher = self.as_release

@@ -17,7 +17,7 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.patience import PATIENT
 
-COMMITS = ("9e920c5d", "b771c80f")
+COMMITS = ("9e920c5d", "b771c80f", "5eaaf4c0")
 FORMS = ("plain", "encrypted")
 BLOCK_BYTES = 3_001
 
@@ -95,14 +95,20 @@ def write_archive(root, commit):
             (folder / "reader.token").write_text(write(cluster))
             if commit != "9e920c5d":  # It had no backups.
                 local.admin.backups.create(folder / "backup.hfb")
-    for boot in root.glob("*/meta-1/state/**/BOOT"):
+    pack(root, archive_of(commit))
+
+
+def pack(root, archive):
+    """Leaves out the configurations and logs, which name paths, and the id of this boot."""
+    for boot in root.glob("**/BOOT"):
         boot.write_text("another boot")
-    for flash in root.glob("*/data-*/flash"):
+    for flash in root.glob("**/data-*/flash"):
         subprocess.run(["fallocate", "--dig-holes", flash], check=True, timeout=120)
     options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
     options += [f"--exclude={name}" for name in ("config.toml", "cluster.json", "*.log")]
-    command = ["tar", "--create", "--xz", "--file", archive_of(commit), *options, *FORMS]
-    subprocess.run(command, cwd=root, check=True, timeout=120)
+    names = sorted(it.name for it in root.iterdir())
+    command = ["tar", "--create", "--use-compress-program=xz -9e", "--file", archive]
+    subprocess.run([*command, *options, *names], cwd=root, check=True, timeout=300)
 
 
 if __name__ == "__main__":
