@@ -26,8 +26,8 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast_kvstore.cluster.map_codec import patch_map
-from holdfast_kvstore.metadata.calls import Watch
 from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_kvstore.metadata.pool import Watch
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.randomness import RANDOM
@@ -37,7 +37,6 @@ from holdfast_proto import meta_pb2 as pb
 _LOG = logging.getLogger("holdfast")
 WATCH_S_MAX = 20.0
 """The time limit of one watch call. It bounds how long a hung metadata node can delay a new map."""
-RECONNECT_S = 0.25
 """How long to try reconnecting to a member on which a watch failed to start."""
 RENEW_AT = 0.5
 """The fraction of a ticket's lifetime after which it is renewed at the latest."""
@@ -362,8 +361,6 @@ class MapWatch:
                 return
             if not isinstance(error, DeadlineExceeded) or replies == 0:
                 metadata.members.failed(watch.address)
-            if replies == 0:
-                metadata.reconnect(watch.address, error, RECONNECT_S)
             if not isinstance(error, DeadlineExceeded):
                 raise
         finally:

@@ -92,7 +92,7 @@ def _apply(node: holdfast_native.Node, credentials: _Credentials) -> _Credential
     if credentials.certificate is not None:
         node.set_certificate(credentials.certificate)
     if credentials.authorities is not None:
-        # The native node may refuse a CA that gRPC accepts. That error is reported later, when a
+        # The native node may refuse a CA that Python accepts. That error is reported later, when a
         # peer first requires TLS.
         with contextlib.suppress(ValueError):
             node.set_node_ca(credentials.authorities)

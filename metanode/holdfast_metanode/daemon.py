@@ -115,7 +115,7 @@ class Metanode:
             {m.id: m.address for m in config.cluster.initial_members}
         )
         self._noted_peers: list[str] | None = None
-        self._channels = Channels(self._secret, self._clock, self._tls)
+        self._channels = Channels(self._secret, self._clock.unix_ms, self._tls)
         self._executor = ThreadPoolExecutor(_BACKGROUND_JOBS_MAX, "raft-job")
         self._log = _open_log(config.member.data, data_key)
         try:
@@ -361,7 +361,7 @@ class Metanode:
         if self._server is not None:
             await self._server.stop(min(grace_s / 4, 1.0))
         await self._network.close()
-        await self._channels.close()
+        self._channels.close()
         if self._metrics is not None:  # The metrics server reads the store, so it closes first.
             await asyncio.to_thread(self._metrics.close)
         stopped = await self._driver.stop(grace_s / 2)

@@ -20,7 +20,8 @@ WAIT_S = 120
 
 
 def serve(pipe, life):
-    authority, credentials = self_signed(life or timedelta(hours=1))
+    authority, key = self_signed(life or timedelta(hours=1))
+    credentials = grpc.ssl_server_credentials([(key, authority)])
     server, address = grpc.server(ThreadPoolExecutor(1)), "127.0.0.1:0"
     port = (
         server.add_secure_port(address, credentials) if life else server.add_insecure_port(address)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
-import grpc
-
 from holdfast._meta.admin import AdminClient
 from holdfast_cli.commands.cluster.drain import left_on
 from holdfast_cli.output.nodes import NODE_COLUMNS, node_rows
@@ -22,7 +20,7 @@ def test_the_leader_is_asked_for_loads_also_after_it_changed() -> None:
         leading = [LEADER]
 
         def answer_of(member: int) -> Answer:
-            def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+            def answer(name: str, body: bytes) -> bytes:
                 node = pb.NodeInfo(id=7, state=pb.NODE_STATE_DRAINING)
                 if member == leading[0]:
                     node.load.blocks = 40 + member

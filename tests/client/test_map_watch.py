@@ -14,7 +14,6 @@ import holdfast
 from holdfast._map_watch import MapWatch
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.metadata.channels import GrpcWatch
 from holdfast_proto import meta_pb2 as pb
 
 LONG_S = 1000.0
@@ -24,15 +23,23 @@ LONG_S = 1000.0
 class Silence:
     """A streaming call without answers, until it is cancelled."""
 
+    address, cancelled = "host:1", False
+
     def __init__(self) -> None:
         self._ended = Event()
+
+    def __iter__(self) -> Silence:
+        return self
 
     def __next__(self) -> pb.MapReply:
         self._ended.wait(30)
         raise StopIteration
 
     def cancel(self) -> None:
+        self.cancelled = True
         self._ended.set()
+
+    close = cancel
 
 
 class Rig:
@@ -40,7 +47,7 @@ class Rig:
 
     def __init__(self) -> None:
         self.metadata = SimpleNamespace(
-            stream=lambda *_: GrpcWatch("host:1", Silence()),
+            stream=lambda *_: Silence(),
             members=SimpleNamespace(failed=lambda _: None),
             close=lambda: None,
         )
@@ -124,9 +131,9 @@ def test_a_watch_is_restarted_only_if_the_newer_map_stays_away(
 ) -> None:
     calls: list[Silence] = []
 
-    def stream(*_: object) -> GrpcWatch[pb.MapReply]:
+    def stream(*_: object) -> Silence:
         calls.append(Silence())
-        return GrpcWatch("host:1", calls[-1])
+        return calls[-1]
 
     rig.metadata.stream = stream
     watch = request.getfixturevalue("watch")
@@ -172,7 +179,7 @@ def test_a_fault_of_what_is_closed_beneath_the_watch_is_no_fault(
     session: Any = rig
     watch = MapWatch(session, LONG_S)
 
-    def closed_meanwhile(*_: object) -> GrpcWatch[pb.MapReply]:
+    def closed_meanwhile(*_: object) -> Silence:
         watch.stop()
         raise ValueError("Cannot invoke RPC: Channel closed!")
 

@@ -15,16 +15,19 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
 from holdfast._meta.credentials import ClusterCredential
+from holdfast_kvstore.errors import ConfigInvalid, Unavailable
 from holdfast_kvstore.metadata.calls import Method, TlsPems
 from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_metanode.config import TlsSection
+from holdfast_metanode.raft.channels import TlsFiles
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminStub
 from tests.support.metanode.certificates import make_certificate
 from tests.support.metanode.member_processes import Members, wait_until
 from tests.support.metanode.metadata_client import signed
-from tests.support.rounds import full_only
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
+LOOPBACK = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
 
 
 def test_three_members_over_tls(tmp_path: Path) -> None:
@@ -67,26 +70,8 @@ def issue(name, key, issuer, issuer_key, extension):
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
-class NotingCredential(ClusterCredential):
-    """Notes whether calls are signed for a connection, or one by one as in gRPC."""
-
-    def headers(self, method, body):
-        self.is_framed = method.endswith("Frames/Connect")
-        return super().headers(method, body)
-
-
-@pytest.mark.variations
-@pytest.mark.parametrize(
-    ("name", "key_bits", "is_framed"),
-    [
-        (x509.IPAddress(ipaddress.ip_address("127.0.0.1")), 2048, True),
-        (x509.DNSName("127.0.0.1"), 2048, False),
-        full_only(x509.IPAddress(ipaddress.ip_address("127.0.0.1")), 1024, False),
-    ],
-)
-def test_what_grpc_accepts_still_works_under_an_intermediate_ca(
-    tmp_path, name, key_bits, is_framed
-):
+def under_an_intermediate_ca(folder, name, key_bits=2048):
+    """Writes a member's TLS files, and returns their settings and the CA's certificate."""
     root_key, ca_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
     key = rsa.generate_private_key(65537, key_bits)
     authority = issue("ca", ca_key, "root", root_key, x509.BasicConstraints(True, None))
@@ -97,16 +82,38 @@ def test_what_grpc_accepts_still_works_under_an_intermediate_ca(
         "key": key.private_bytes(serialization.Encoding.PEM, *plain),
     }
     for setting, content in files.items():
-        (tmp_path / setting).write_bytes(content)
-    with Members(
-        tmp_path, 3, tls="\n".join(f'{it} = "{tmp_path / it}"' for it in files)
-    ) as members:
-        credential, addresses = (
-            NotingCredential(members.secret),
-            [it.address for it in members.members],
-        )
-        with closing(MetadataClient(addresses, credential, TlsPems(authority))) as client:
-            status = Method("/holdfast.v1.Admin/Status", meta.StatusReply)
-            wait_until("a leader", lambda: client.call(status, meta.StatusRequest(), 5).cluster_id)
-            client.call(status, meta.StatusRequest(), 30)
-        assert credential.is_framed or not is_framed
+        (folder / setting).write_bytes(content)
+    return "\n".join(f'{it} = "{folder / it}"' for it in files), authority
+
+
+def status_of(members, authority, deadline_s):
+    addresses, credential = (
+        [it.address for it in members.members],
+        ClusterCredential(members.secret),
+    )
+    with closing(MetadataClient(addresses, credential, TlsPems(authority))) as client:
+        status = Method("/holdfast.v1.Admin/Status", meta.StatusReply)
+        return client.call(status, meta.StatusRequest(), deadline_s)
+
+
+@pytest.mark.variations
+def test_an_intermediate_ca_is_trusted(tmp_path):
+    settings, authority = under_an_intermediate_ca(tmp_path, LOOPBACK)
+    with Members(tmp_path, 3, tls=settings) as members:
+        wait_until("a leader", lambda: status_of(members, authority, 30).cluster_id)
+
+
+@pytest.mark.variations
+def test_an_ip_address_that_is_certified_as_a_dns_name_is_refused_with_the_remedy(tmp_path):
+    settings, authority = under_an_intermediate_ca(tmp_path, x509.DNSName("127.0.0.1"))
+    with Members(tmp_path, 1, tls=settings) as members:
+        wait_until("the member to listen", members.members[0].ready.exists)
+        with pytest.raises(Unavailable, match="must list an IP address as such"):
+            status_of(members, authority, 2)
+
+
+def test_a_member_refuses_its_own_weak_key(tmp_path):
+    under_an_intermediate_ca(tmp_path, LOOPBACK, key_bits=1024)
+    section = TlsSection(**{it: tmp_path / it for it in ("certificate", "key", "ca_file")})
+    with pytest.raises(ConfigInvalid, match="key too small"):
+        TlsFiles.read(section)

@@ -48,7 +48,7 @@ def check_reachable(address: str, ca_file: str = "", wait_s: float = CONNECT_S) 
         return [note("cluster", "none is configured", "`holdfast up` starts one on this machine")]
     tls = None
     if ca_file:
-        # Python's default SSL context may refuse certificates that gRPC clients accept.
+        # Python's default SSL context may refuse certificates that clients accept.
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.set_alpn_protocols(["h2"])
         try:

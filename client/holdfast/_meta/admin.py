@@ -90,7 +90,7 @@ class AdminClient(Closing):
             if secret is None
             else ClusterCredential(secret)
         )
-        self._metadata = MetadataClient(addresses, credential, pems_of(tls), only_grpc=True)
+        self._metadata = MetadataClient(addresses, credential, pems_of(tls))
         self._deadline_s = deadline_s
 
     @property

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import time
 from collections.abc import Callable
@@ -12,7 +11,7 @@ from holdfast.errors import InvalidArgument
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.metadata.calls import Headers
-from holdfast_kvstore.metadata.frames import SIGNED_NAME
+from holdfast_kvstore.metadata.connection import new_signature
 from holdfast_kvstore.objects.access import ANY_TENANT
 from holdfast_kvstore.security.audit import (
     CLIENT_ADDRESS_HEADER,
@@ -21,14 +20,7 @@ from holdfast_kvstore.security.audit import (
     PROTOCOL_PATTERN,
 )
 from holdfast_kvstore.security.bearer import AUTHORIZATION
-from holdfast_kvstore.security.secret import (
-    NONCE_BYTES,
-    SIGNATURE_HEADER,
-    Secret,
-    body_digest,
-    load_api_key,
-    sign,
-)
+from holdfast_kvstore.security.secret import SIGNATURE_HEADER, Secret, load_api_key
 
 _REFERENCES = ("file:", "env:")
 
@@ -97,7 +89,7 @@ class TenantCredential:
         self._headers = (("holdfast-tenant", self.tenant), ("holdfast-key", key), *self._protocol)
         self.key = key
 
-    def headers(self, method: str, body: bytes) -> Headers:
+    def headers(self, signature: str = "") -> Headers:
         return self._headers + _client_address(self._gateway_token)
 
     def client_headers(self) -> Headers:
@@ -115,21 +107,19 @@ class TokenCredential:
         self._gateway_token = gateway_token
         self._headers = ((AUTHORIZATION, f"Bearer {checked_key(token)}"), *_protocol(protocol))
 
-    def headers(self, method: str, body: bytes) -> Headers:
+    def headers(self, signature: str = "") -> Headers:
         return self._headers + _client_address(self._gateway_token)
 
 
 class ClusterCredential:
-    """Signs each gRPC request of an operator with the cluster secret."""
+    """Signs each call of an operator with the cluster secret."""
 
     def __init__(self, secret: Secret) -> None:
         self._secret = secret
 
-    def headers(self, method: str, body: bytes) -> Headers:
-        """Returns a new signature, which is valid only for this request and only once."""
-        nonce = os.urandom(NONCE_BYTES)
-        digest = b"" if method == SIGNED_NAME else body_digest(body)
-        text = sign(self._secret, method, digest, int(time.time()), nonce)
+    def headers(self, signature: str = "") -> Headers:
+        """Returns a new signature, so that the member checks the secret and the time again."""
+        text = new_signature(self._secret, int(time.time()))
         return ((SIGNATURE_HEADER, text), *_client_address())
 
 
@@ -139,5 +129,5 @@ class BearerCredential:
     def __init__(self, token: Callable[[], str]) -> None:
         self._token = token
 
-    def headers(self, method: str, body: bytes) -> Headers:
+    def headers(self, signature: str = "") -> Headers:
         return ((AUTHORIZATION, f"Bearer {self._token()}"), *_client_address())

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-
-import grpc
+from typing import TYPE_CHECKING
 
 from holdfast.errors import ConfigInvalid
 from holdfast_kvstore.metadata.calls import TlsPems
 from holdfast_kvstore.security.tls_files import read_certificates, read_private_key
 from holdfast_kvstore.settings.config_file import both_names_given
+
+if TYPE_CHECKING:
+    import grpc
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -59,7 +61,10 @@ class Tls:
 
         Raises ConfigInvalid for a file that is missing or not PEM, and for a mismatched key.
         """
-        return _read(self).grpc_credentials()
+        import grpc  # It is slow to import, and calls to the metadata nodes do not need it.
+
+        pems = _read(self)
+        return grpc.ssl_channel_credentials(pems.trusted, pems.private_key, pems.certificate)
 
 
 def pems_of(tls: Tls | None) -> TlsPems | None:

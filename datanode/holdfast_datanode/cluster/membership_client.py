@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable
@@ -11,16 +10,14 @@ from contextlib import closing
 from google.protobuf.message import Message
 
 from holdfast_kvstore.errors import Closed, DeadlineExceeded, HoldfastError, Unavailable
-from holdfast_kvstore.metadata import client, frames
+from holdfast_kvstore.metadata import client
 from holdfast_kvstore.metadata.calls import Headers, Method, Reply, TlsPems
+from holdfast_kvstore.metadata.connection import new_signature
 from holdfast_kvstore.security.secret import (
     CLOCK_HEADER,
-    NONCE_BYTES,
     SIGNATURE_HEADER,
     Secret,
-    body_digest,
     naming_origin,
-    sign,
     verifier_time_s,
 )
 from holdfast_proto import meta_pb2
@@ -29,7 +26,6 @@ from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
 
 _SERVICE = "/holdfast.v1.Membership/"
 _ATTEMPT_S = 1.5
-_RECONNECT_S = 0.25
 _CORRECTIONS_MAX = 3
 """How often a call is retried with a corrected clock after its signature's time was rejected."""
 
@@ -41,12 +37,9 @@ class _Signer:
         self._correction_s = 0.0
         """The offset added to the time in signatures, so that a wrong clock still works."""
 
-    def headers(self, method: str, body: bytes) -> Headers:
-        digest = b"" if method == frames.SIGNED_NAME else body_digest(body)
-        now_s, nonce = self._unix_s(), secrets.token_bytes(NONCE_BYTES)
-        signature = sign(
-            self.secret, method, digest, int(max(0, now_s + self._correction_s)), nonce
-        )
+    def headers(self, signature: str = "") -> Headers:
+        now_s = self._unix_s()
+        signature = signature or new_signature(self.secret, int(max(0, now_s + self._correction_s)))
         return (SIGNATURE_HEADER, signature), (CLOCK_HEADER, str(int(now_s * 1000)))
 
     def corrects_clock(self, error: HoldfastError) -> bool:
@@ -121,7 +114,6 @@ class MembershipClient:
                     return
                 if not self._signer.corrects_clock(error):
                     self._client.turn_from(stream.address, error)
-                    self._client.reconnect(stream.address, error, _RECONNECT_S)
                 raise
 
     def close(self) -> None:

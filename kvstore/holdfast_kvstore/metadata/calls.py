@@ -1,4 +1,4 @@
-"""The types that describe a call to the metadata cluster, for gRPC and the framed protocol."""
+"""The types that describe a call to the metadata cluster."""
 
 from __future__ import annotations
 
@@ -8,16 +8,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar
 
-import grpc
 from google.protobuf.message import Message
 
 from holdfast_kvstore.security.tls_files import each_certificate, load_key_pair
 
 Reply = TypeVar("Reply", bound=Message)
-Reply_co = TypeVar("Reply_co", bound=Message, covariant=True)
 Headers = tuple[tuple[str, str], ...]
-_ONLY_SSL_REFUSES = (64, 66, 67, 68)
-"""OpenSSL's codes for faults that gRPC may accept: a wrong IP address, weak keys and digests."""
 CLOSED_MEANWHILE = "the cluster object was closed during this call"
 
 
@@ -35,29 +31,12 @@ class Method(Generic[Reply]):
 class Credential(Protocol):
     """The source of the authentication headers of each call."""
 
-    def headers(self, method: str, body: bytes) -> Headers:
-        """Returns the headers for a call of `method` with the serialized `body`.
+    def headers(self, signature: str = "") -> Headers:
+        """Returns the headers of the next call on a connection.
 
-        On a framed connection, `method` is `frames.SIGNED_NAME` and the body is empty.
+        `signature` is the last one that the connection has sent. A member verifies only a signature
+        that differs from it, so a credential that repeats it signs each connection once.
         """
-
-
-class Watch(Protocol[Reply_co]):
-    """The responses of a streaming call. Its reader must close it, however it has ended."""
-
-    address: str
-    cancelled: bool
-
-    def __iter__(self) -> Watch[Reply_co]: ...
-
-    def __next__(self) -> Reply_co:
-        """Returns the next response. Raises StopIteration, or a HoldfastError."""
-
-    def cancel(self) -> None:
-        """Cancels the stream from any thread. Its reader gets an error."""
-
-    def close(self) -> None:
-        """Ends the stream, and frees its resources."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,12 +49,9 @@ class TlsPems:
     ca_path: Path | None = None
     """Where `trusted` was read, for error messages."""
 
-    def grpc_credentials(self) -> grpc.ChannelCredentials:
-        return grpc.ssl_channel_credentials(self.trusted, self.private_key, self.certificate)
-
     def context(self) -> ssl.SSLContext:
         """Returns a context that verifies the server's certificate and host name."""
-        # Python's default context refuses certificates that gRPC accepts.
+        # The strict checks of Python's default context refuse the certificates of many private CAs.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is trusted too.
         for certificate in each_certificate(self.trusted):
@@ -84,13 +60,3 @@ class TlsPems:
         if self.private_key and self.certificate:
             load_key_pair(context, self.private_key, self.certificate)
         return context
-
-
-def may_grpc_accept(error: BaseException) -> bool:
-    """Returns whether gRPC might accept a certificate that `ssl` refused in a handshake.
-
-    An example is a certificate with an IP address that is written as a DNS name.
-    """
-    return (
-        isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _ONLY_SSL_REFUSES
-    )

@@ -6,7 +6,6 @@ import os
 import weakref
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
-from functools import partial
 from threading import Event
 from typing import Any
 
@@ -22,21 +21,13 @@ from holdfast_kvstore.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from holdfast_kvstore.metadata.calls import (
-    CLOSED_MEANWHILE,
-    Credential,
-    Method,
-    Reply,
-    TlsPems,
-    Watch,
-)
-from holdfast_kvstore.metadata.channels import Channels
-from holdfast_kvstore.metadata.connection import NEEDS_TLS, OnlyGrpcError
+from holdfast_kvstore.metadata.calls import CLOSED_MEANWHILE, Credential, Method, Reply, TlsPems
+from holdfast_kvstore.metadata.frames import NEEDS_TLS
 from holdfast_kvstore.metadata.members import Members
-from holdfast_kvstore.metadata.pool import Pool
+from holdfast_kvstore.metadata.pool import Pool, Watch
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.backoff import Backoff
-from holdfast_kvstore.runtime.waiting import Signal, monotonic, off_loop
+from holdfast_kvstore.runtime.waiting import Signal, monotonic
 from holdfast_kvstore.security.tls_files import is_unknown_issuer
 
 ATTEMPT_S = 2.0
@@ -45,12 +36,6 @@ RETRIED = (Unavailable, DeadlineExceeded, OutcomeUnknown)
 """The errors after which a call is sent again."""
 _BACKOFF = Backoff(0.02, 0.5, jitter=0.5)
 _CLIENT_ID_BYTES = 16
-_GRPC_S = 30.0
-"""How long to use gRPC for a member without the framed protocol, before retrying that protocol."""
-_GRPC_WAIT_MS_MAX = 1_000
-"""The limit on a read's `wait_ms` over gRPC, because a fork waits for every gRPC call to end."""
-_SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
-"""Error texts that suggest that the server needs TLS. "Socket closed" has other causes too."""
 _clients: weakref.WeakSet[MetadataClient] = weakref.WeakSet()
 
 
@@ -85,7 +70,6 @@ class MetadataClient:
         credential: Supplies the headers of each call.
         tls: With it, every connection uses TLS.
         attempt_s: The time limit of the first attempts at a member.
-        only_grpc: Do not use the framed protocol.
     """
 
     def __init__(
@@ -95,15 +79,12 @@ class MetadataClient:
         tls: TlsPems | None = None,
         *,
         attempt_s: float = ATTEMPT_S,
-        only_grpc: bool = False,
     ) -> None:
         self.members = Members(addresses)
         self._tls = tls
         self._attempt_s = attempt_s
-        self._only_grpc = only_grpc
-        self._pool = Pool(credential, tls.context() if tls and not only_grpc else None)
-        self._channels = Channels(credential, tls)
-        self._grpc_until_s: dict[str, float] = {}
+        context = tls.context() if tls else None
+        self._pool = Pool(credential, lambda: context)
         self._numberings: list[tuple[bytes, int]] = []
         """The client ids that are not in use, and the last sequence of each."""
         self._read_numberings: list[tuple[bytes, int]] = []
@@ -180,9 +161,7 @@ class MetadataClient:
             # Pause before a second redirect in a row, because two members may name each other.
             redirected = self.turn_from(address, failure) and not redirected
             if not redirected:
-                resume_s = min(monotonic() + _BACKOFF.pause_s(retries), end_s)
-                self.reconnect(address, failure, resume_s - monotonic())
-                self._pause(resume_s - monotonic())
+                self._pause(min(_BACKOFF.pause_s(retries), end_s - monotonic()))
                 retries += 1
         raise self._gave_up(method, deadline_s, last) from last
 
@@ -192,15 +171,11 @@ class MetadataClient:
         Raises Closed. If the member is unreachable, it selects the next one, and raises the error.
         """
         address, body = self.members.current(), request.SerializeToString()
-        if not self._uses_grpc(address):
-            try:
-                return self._pool.stream(address, method, body, self._attempt_s, life_s)
-            except OnlyGrpcError:
-                self._grpc_until_s[address] = monotonic() + _GRPC_S
-            except RETRIED:
-                self.members.failed(address)
-                raise
-        return self._channels.stream(address, method, body, life_s)
+        try:
+            return self._pool.stream(address, method, body, self._attempt_s, life_s)
+        except RETRIED:
+            self.members.failed(address)
+            raise
 
     def turn_from(self, address: str, error: HoldfastError) -> bool:
         """Chooses the member to ask after `error`, and returns whether to ask it at once."""
@@ -214,44 +189,21 @@ class MetadataClient:
         self.members.failed(address)
         return was_reader
 
-    def reconnect(self, address: str, failure: HoldfastError, timeout_s: float) -> None:
-        """Reconnects a gRPC channel that `failure` reports as down. Raises Closed."""
-        if failure.reason is Reason.UNREACHED and self._uses_grpc(address):
-            self._grpc_until_s.pop(address, None)  # The member may restart with a newer release.
-            off_loop(partial(self._channels.reconnect, address, timeout_s))
-
     def close(self) -> None:
         """Ends the calls in progress, and closes every connection."""
         self._is_closed = True
         for pause in list(self._pauses):
             pause.set()
         self._pool.close()
-        self._channels.close()
 
     def _attempt(self, address: str, method: Method[Reply], request: Any, end_s: float) -> Reply:
-        reply = None
-        if not self._uses_grpc(address):
-            body = request.SerializeToString()
-            try:
-                reply, is_busy = self._pool.call(address, method.path, body, end_s)
-            except OnlyGrpcError:
-                self._grpc_until_s[address] = monotonic() + _GRPC_S
-            else:
-                if is_busy and method.is_read:
-                    self.members.spread_reads(monotonic())
-        if reply is None:
-            if method.is_read:
-                request.wait_ms = min(request.wait_ms, _GRPC_WAIT_MS_MAX)
-            body, timeout_s = request.SerializeToString(), end_s - monotonic()
-            reply = off_loop(partial(self._channels.call, address, method.path, body, timeout_s))
+        reply, is_busy = self._pool.call(address, method.path, request.SerializeToString(), end_s)
+        if is_busy and method.is_read:
+            self.members.spread_reads(monotonic())
         try:
             return method.reply.FromString(reply)
         except DecodeError:
             raise Internal(f"metadata node {address} sent a malformed response") from None
-
-    def _uses_grpc(self, address: str) -> bool:
-        until_s = self._grpc_until_s.get(address)
-        return self._only_grpc or (until_s is not None and monotonic() < until_s)
 
     def _pause(self, seconds: float) -> None:
         self._pauses.add(closed := Signal())
@@ -280,7 +232,7 @@ class MetadataClient:
             return DeadlineExceeded(text)
         if last.reason is not Reason.UNREACHED:
             return Unavailable(text)
-        if self._tls is None and any(sign in last.message for sign in _SIGNS_OF_TLS):
+        if NEEDS_TLS in last.message:
             text += (
                 "; if the cluster uses TLS, pass --ca-cert (HOLDFAST_CA_CERT; in Python "
                 "tls=holdfast.Tls(...))"

@@ -19,14 +19,14 @@ from holdfast_kvstore.errors import (
     Unsupported,
 )
 from holdfast_kvstore.metadata import frames
-from holdfast_kvstore.metadata.calls import Credential, Headers, may_grpc_accept
+from holdfast_kvstore.metadata.calls import Credential, Headers
 from holdfast_kvstore.metadata.frames import Kind
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.waiting import in_thread, monotonic, wait_for_descriptor
-from holdfast_kvstore.security.secret import SIGNATURE_HEADER
+from holdfast_kvstore.security.secret import NONCE_BYTES, SIGNATURE_HEADER, Secret, sign
+from holdfast_kvstore.security.tls_files import with_remedy
 from holdfast_kvstore.settings.addresses import split_address
 
-NEEDS_TLS = "it accepts only TLS"
 _MAY_END_CONNECTION = {
     it.code for it in (Unauthenticated, InvalidArgument, Unsupported, Unavailable)
 }
@@ -34,10 +34,6 @@ _MAY_END_CONNECTION = {
 _RECEIVE_BYTES = 64 << 10
 """The size of one read. It exceeds a TLS record, so that no data stays behind in the TLS buffer,
 where `poll` cannot see it."""
-
-
-class OnlyGrpcError(Exception):
-    """The member has accepted the connection, but does not know the framed protocol."""
 
 
 class Connection:
@@ -57,10 +53,10 @@ class Connection:
         self._is_open = self._is_aborted = False
         self._parser = frames.FrameParser()
         self._headers: Headers | None = None
-        self._signature: str | None = None
+        self._signature = ""
 
     def open(self, tls: ssl.SSLContext | None, end_s: float) -> None:
-        """Connects, and exchanges the prefaces. Raises OnlyGrpcError."""
+        """Connects, and exchanges the prefaces."""
         host, port = split_address(self.address)
         try:
             self._connect(host, port, end_s)
@@ -68,20 +64,14 @@ class Connection:
             if tls is not None:
                 self._shake_hands(tls, host, end_s)
         except (OSError, UnicodeError) as error:
-            if may_grpc_accept(error):
-                raise OnlyGrpcError from None
-            raise self._lost(error) from None
+            raise self._lost(with_remedy(error)) from None
 
     def send_call(self, credential: Credential, method: str, request: bytes, end_s: float) -> None:
         self.is_reusable = False
         data = frames.call_frame(method, request, end_s - monotonic())
-        if (headers := credential.headers(frames.SIGNED_NAME, b"")) != self._headers:
+        if (headers := credential.headers(self._signature)) != self._headers:
             self._headers, named = headers, dict(headers)
-            # A member verifies only a connection's first signature, so keep sending that one.
-            if SIGNATURE_HEADER in named:
-                named[SIGNATURE_HEADER] = self._signature = (
-                    self._signature or named[SIGNATURE_HEADER]
-                )
+            self._signature = named.get(SIGNATURE_HEADER, "")
             data = frames.headers_frame(named) + data
         try:
             self._send(data, end_s)
@@ -179,13 +169,8 @@ class Connection:
             ):
                 if not frames.may_be_preface(theirs := theirs + data):
                     break
-        if theirs == ours:
-            return
-        if theirs == frames.TLS_PREFACE:
-            raise self._lost(NEEDS_TLS)
-        if theirs == frames.PLAIN_PREFACE:
-            raise self._lost("it does not use TLS, but this client was given a CA certificate")
-        raise OnlyGrpcError
+        if theirs != ours:
+            raise self._lost(frames.preface_mismatch(theirs))
 
     def _shake_hands(self, tls: ssl.SSLContext, host: str, end_s: float) -> None:
         with self._lock:
@@ -232,6 +217,11 @@ class Connection:
             f"the connection to metadata node {self.address} failed: {cause}",
             reason=Reason.UNREACHED,
         )
+
+
+def new_signature(secret: Secret, now_s: int) -> str:
+    """Returns a signature for the framed protocol, which a member accepts once."""
+    return sign(secret, frames.SIGNED_NAME, b"", now_s, os.urandom(NONCE_BYTES))
 
 
 def keep_alive(connection: socket.socket, *, idle_s: int, probe_s: int, probes: int) -> None:

@@ -22,7 +22,8 @@ PREFACE_BYTES = 25
 """The length of a preface. It exceeds that of the HTTP/2 preface, so that an HTTP/2 proxy refuses
 the connection at once instead of waiting for more bytes."""
 SIGNED_NAME = "/holdfast.v1.Frames/Connect"
-"""The method name under which a whole connection is signed, with an empty body."""
+"""The method name that a signature covers on this protocol, with an empty body."""
+NEEDS_TLS = "it accepts only TLS"
 FRAME_BYTES_MAX = 64 << 20
 HEADERS_BYTES_MAX = 16 << 10
 IDLE_S_MAX = 300.0
@@ -98,6 +99,19 @@ class FrameParser:
 def may_be_preface(first: bytes) -> bool:
     """Returns whether a preface begins with these bytes."""
     return PLAIN_PREFACE.startswith(first) or TLS_PREFACE.startswith(first)
+
+
+def preface_mismatch(theirs: bytes) -> str:
+    """Returns what it means that a server has responded with `theirs`, instead of our preface."""
+    if theirs == TLS_PREFACE:
+        return NEEDS_TLS
+    if theirs == PLAIN_PREFACE:
+        return "it does not use TLS, but this client was given a CA certificate"
+    return (
+        f"it {'sent other bytes than' if theirs else 'closed the connection without'} the preface "
+        "of the framed protocol: check that this is a metadata node of 0.4.0 or newer with a "
+        "usable certificate, and that any proxy passes TCP through, not only HTTP/2 or TLS"
+    )
 
 
 def frame(kind: Kind, body: bytes) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from threading import RLock
 from time import monotonic
 
@@ -24,10 +24,11 @@ the connection can be reused."""
 class Pool:
     """A thread-safe connection pool. Each call has a connection to itself, and does its own I/O.
 
-    Methods raise OnlyGrpcError, Closed, and the errors of `Connection`.
+    Methods raise Closed, and the errors of `Connection`. `tls` returns the context for a new
+    connection, or None for plain text.
     """
 
-    def __init__(self, credential: Credential, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, credential: Credential, tls: Callable[[], ssl.SSLContext | None]) -> None:
         self._credential = credential
         self._tls = tls
         self._lock = RLock()  # Reentrant, because a finalizer may end a call.
@@ -54,7 +55,7 @@ class Pool:
 
     def stream(
         self, address: str, method: Method[Reply], request: bytes, connect_s: float, life_s: float
-    ) -> FramedWatch[Reply]:
+    ) -> Watch[Reply]:
         connection, _ = self._take(address, monotonic() + connect_s, must_be_alive=True)
         try:
             end_s = monotonic() + life_s
@@ -62,7 +63,7 @@ class Pool:
         except BaseException:
             self.give_back(connection)
             raise
-        return FramedWatch(self, connection, method, end_s)
+        return Watch(self, connection, method, end_s)
 
     def give_back(self, connection: Connection) -> None:
         """Returns a connection to the pool, or closes it if it is not reusable."""
@@ -108,7 +109,7 @@ class Pool:
             self._busy.add(connection)
         if is_new:
             try:
-                connection.open(self._tls, end_s)
+                connection.open(self._tls(), end_s)
             except BaseException:
                 self.give_back(connection)
                 raise
@@ -120,8 +121,8 @@ class Pool:
                 connection.close()
 
 
-class FramedWatch(Iterator[Reply]):
-    """A `Watch` over a connection of the framed protocol."""
+class Watch(Iterator[Reply]):
+    """The responses of a streaming call. Its reader must close it, however it has ended."""
 
     def __init__(
         self, pool: Pool, connection: Connection, method: Method[Reply], end_s: float
@@ -135,10 +136,11 @@ class FramedWatch(Iterator[Reply]):
         self._lock = RLock()
         self._is_closed = False
 
-    def __iter__(self) -> FramedWatch[Reply]:
+    def __iter__(self) -> Watch[Reply]:
         return self
 
     def __next__(self) -> Reply:
+        """Returns the next response. Raises StopIteration, or a HoldfastError."""
         try:
             kind, body = self._connection.receive(self._end_s + _STREAM_GRACE_S)
         except Unavailable:
@@ -150,6 +152,7 @@ class FramedWatch(Iterator[Reply]):
         return self._method.reply.FromString(body)
 
     def cancel(self) -> None:
+        """Cancels the stream from any thread. Its reader gets an error."""
         with self._lock:
             self.cancelled = True
             if not self._is_closed:  # After `close`, the connection may carry another call.

@@ -5,12 +5,10 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from threading import Condition
 
-FORK_S_MAX = 3.0
-"""The default limit on a fork's wait, which is a little longer than one attempt of a call."""
 _ENTRY_FACTOR = 5
 """A thread waits for a fork to finish for up to this multiple of `fork_s_max`. The fork itself
 waits at most `fork_s_max`, so it normally finishes before the thread stops waiting."""
@@ -22,11 +20,10 @@ class ForkGate:
     A fork waits for at most `fork_s_max` seconds.
     """
 
-    def __init__(self, fork_s_max: float = FORK_S_MAX) -> None:
+    def __init__(self, fork_s_max: float) -> None:
         self._fork_s_max = fork_s_max
         self._changed = Condition()
         self._inside: dict[int, int] = {}
-        self._streams: dict[object, Callable[[], object]] = {}
         self._forker: int | None = None
 
     def register(self) -> None:
@@ -56,26 +53,13 @@ class ForkGate:
                     del self._inside[me]
                 self._changed.notify_all()
 
-    def add_stream(self, stream: object, end: Callable[[], object]) -> None:
-        """Registers a long-lived stream. The thread that forks calls `end` to cancel it."""
-        with self._changed:
-            self._streams[stream] = end
-
-    def remove_stream(self, stream: object) -> None:
-        with self._changed:
-            self._streams.pop(stream, None)
-
     def before_fork(self) -> None:
-        """Blocks new entries, cancels streams, and waits a limited time for threads to leave."""
+        """Blocks new entries, and waits a limited time for threads to leave."""
         me = threading.get_ident()
         until_s = time.monotonic() + self._fork_s_max
         with self._changed:
             self._changed.wait_for(lambda: self._forker is None, self._fork_s_max)
             self._forker = me
-            streams = list(self._streams.values())
-        for end in streams:
-            end()
-        with self._changed:
             self._changed.wait_for(
                 lambda: not self._inside.keys() - {me}, until_s - time.monotonic()
             )
@@ -89,5 +73,4 @@ class ForkGate:
         """Resets the state, because the child has no thread that would release the locks."""
         self._changed = Condition()
         self._inside = {}
-        self._streams = {}
         self._forker = None

@@ -1,4 +1,4 @@
-"""Reads and checks PEM files, so that a wrong one is named before gRPC fails to use it."""
+"""Reads and checks PEM files, so that a wrong one is named before a handshake fails."""
 
 from __future__ import annotations
 
@@ -21,6 +21,11 @@ if TYPE_CHECKING:  # cryptography is slow to import, and only TLS needs it.
 _FILE_BYTES_MAX = 4 << 20
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 _UNKNOWN_ISSUER = re.compile(r"unable to get local issuer|self.signed certificate")
+_REMEDIES = {
+    64: "a certificate must list an IP address as such (IP:), not as a DNS name",
+    **dict.fromkeys((66, 67, 68), "issue one with SHA-256, and RSA keys of at least 2,048 bits"),
+}
+"""What to do about a refused certificate, by OpenSSL's verification code."""
 
 
 def read_certificates(path: Path, what: str) -> bytes:
@@ -86,6 +91,12 @@ def expiry_s(chain: bytes) -> float:
 def is_unknown_issuer(message: str) -> bool:
     """Whether an error says that no trusted CA signed the server's certificate."""
     return _UNKNOWN_ISSUER.search(message) is not None
+
+
+def with_remedy(error: Exception) -> str:
+    """Returns the text of a connection's error, with what to do if it refuses a certificate."""
+    remedy = isinstance(error, ssl.SSLCertVerificationError) and _REMEDIES.get(error.verify_code)
+    return f"{error}; {remedy}" if remedy else str(error)
 
 
 def _issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:

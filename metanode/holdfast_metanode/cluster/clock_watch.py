@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-
-import grpc.aio
+from contextlib import closing, suppress
 
 from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.security.secret import verifier_time_s
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state import levels
 from holdfast_proto import clock_pb2 as pb
-from holdfast_proto.clock_pb2_grpc import ClocksStub
 
 _METHOD = "/holdfast.v1.Clocks/ReadClock"
 _CALL_DEADLINE_S = 1.0
@@ -55,28 +54,27 @@ class ClockWatch:
 
     async def _ask(self, member_id: int) -> int | None:
         """Reads a member's clocks. Returns its cluster time minus the local boot time, if known."""
-        clock, signed_at_s = self._member.clock, None
         if (address := self._member.peer_addresses.address_of(member_id)) is None:
             return None
-        # If the peer rejects the timestamp of the signature, sign again with the peer's time.
-        for _ in range(2):
-            metadata = self._channels.signed(_METHOD, b"", signed_at_s)
-            began_ms = clock.machine.boot_ms()
-            try:
-                async with self._channels.shared(address) as channel:
-                    reading: pb.ClockReading = await ClocksStub(channel).ReadClock(
-                        pb.ReadClockRequest(), metadata=metadata, timeout=_CALL_DEADLINE_S
-                    )
-            except grpc.aio.AioRpcError as error:
-                if (signed_at_s := verifier_time_s(error_of(error))) is None:
-                    return None
-                continue
-            delay_ms = (clock.machine.boot_ms() - began_ms) // 2
-            if delay_ms > _CALL_DEADLINE_S * 1000:  # This process was paused during the call.
+        try:
+            return await self._read(self._channels, member_id, address)
+        except HoldfastError as error:
+            if (peer_s := verifier_time_s(error)) is None:
                 return None
-            clock.hear(f"metadata node {member_id}", reading.boot_id, reading.machine_ms + delay_ms)
-            return reading.cluster_ms - began_ms - delay_ms if reading.cluster_ms else None
+        # The peer has rejected the timestamp of the signature, so sign again with the peer's time.
+        with closing(self._channels.signing_at(peer_s)) as channels, suppress(HoldfastError):
+            return await self._read(channels, member_id, address)
         return None
+
+    async def _read(self, channels: Channels, member_id: int, address: str) -> int | None:
+        clock, request = self._member.clock, pb.ReadClockRequest()
+        began_ms = clock.machine.boot_ms()
+        reading = await channels.call(address, _METHOD, request, pb.ClockReading, _CALL_DEADLINE_S)
+        delay_ms = (clock.machine.boot_ms() - began_ms) // 2
+        if delay_ms > _CALL_DEADLINE_S * 1000:  # This process was paused during the call.
+            return None
+        clock.hear(f"metadata node {member_id}", reading.boot_id, reading.machine_ms + delay_ms)
+        return reading.cluster_ms - began_ms - delay_ms if reading.cluster_ms else None
 
     def _review(self, offsets_ms: dict[int, int]) -> None:
         member, clock = self._member, self._member.clock

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import grpc.aio
-
 from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_proto import meta_pb2 as meta
-from holdfast_proto.meta_pb2_grpc import RaftStub
 
 _JOIN = "/holdfast.v1.Raft/JoinMember"
 _CALL_DEADLINE_S = 5.0
@@ -34,23 +31,14 @@ class JoinClient:
                 if target is None:
                     break
                 try:
-                    return await self._call(target)
+                    return await self._channels.call(
+                        target, _JOIN, self._request, meta.JoinMemberReply, _CALL_DEADLINE_S
+                    )
                 except NotLeader as error:
                     failure, target = error, error.leader_address
                 except HoldfastError as error:
                     failure, target = error, None
         raise failure
-
-    async def _call(self, address: str) -> meta.JoinMemberReply:
-        metadata = self._channels.signed(_JOIN, self._request.SerializeToString())
-        async with self._channels.open_async(address) as channel:
-            try:
-                reply: meta.JoinMemberReply = await RaftStub(channel).JoinMember(
-                    self._request, metadata=metadata, timeout=_CALL_DEADLINE_S
-                )
-            except grpc.aio.AioRpcError as error:
-                raise error_of(error) from error
-        return reply
 
 
 class Registrar:

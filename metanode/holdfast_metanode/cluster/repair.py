@@ -14,7 +14,6 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import grpc
 import structlog
 
 from holdfast_kvstore.errors import Corrupt, HoldfastError, Unavailable
@@ -23,7 +22,7 @@ from holdfast_kvstore.runtime.jobs import FatalJobError
 from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.raft import transfer
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store import LmdbStore, Reader
@@ -31,7 +30,6 @@ from holdfast_metanode.store.interface import read_applied
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import recovery_pb2
-from holdfast_proto.meta_pb2_grpc import RaftStub
 
 if TYPE_CHECKING:
     from holdfast_native import EncryptionKey, RaftRecovered
@@ -217,14 +215,8 @@ def fetch_checkpoint(
 
     Raises Unavailable, also while that member is still taking the checkpoint.
     """
-    metadata = channels.signed(_OFFER, request.SerializeToString())
-    try:
-        with channels.open(address) as channel:
-            offer = RaftStub(channel).OfferCheckpoint(
-                request, metadata=metadata, timeout=_CALL_DEADLINE_S
-            )
-    except grpc.RpcError as error:
-        raise error_of(error) from error
+    reply = recovery_pb2.CheckpointOffer
+    offer = channels.call_blocking(address, _OFFER, request, reply, _CALL_DEADLINE_S)
     checkpoint = transfer.checkpoint_of(records.CheckpointDescriptor.FromString(offer.offered))
     downloads = transfer.Downloads(channels, config.raft.snapshot_transfer_ms / 1000, cancelled)
 

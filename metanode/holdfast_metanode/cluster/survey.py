@@ -5,17 +5,14 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-import grpc.aio
-
-from holdfast_kvstore.errors import HoldfastError, Unsupported
+from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.repair import RepairNeededError
 from holdfast_metanode.cluster.rollback import begin_recovery
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state import levels
 from holdfast_proto.members_pb2 import MemberReport
-from holdfast_proto.members_pb2_grpc import MembersStub
 
 _METHOD = "/holdfast.v1.Members/Survey"
 _CALL_DEADLINE_S = 1.0
@@ -27,16 +24,7 @@ async def ask(
 ) -> MemberReport:
     """Fetches a member's report, passes it to `LogGuard` and returns it. Raises HoldfastError."""
     request = member.host.guard.report(member_id)
-    metadata = channels.signed(_METHOD, request.SerializeToString())
-    try:
-        async with channels.shared(address) as channel:
-            report: MemberReport = await MembersStub(channel).Survey(
-                request, metadata=metadata, timeout=_CALL_DEADLINE_S
-            )
-    except grpc.aio.AioRpcError as error:
-        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-            raise Unsupported("the member runs an earlier release") from error
-        raise error_of(error) from error
+    report = await channels.call(address, _METHOD, request, MemberReport, _CALL_DEADLINE_S)
     member.host.guard.hear(report)
     return report
 

@@ -1,69 +1,38 @@
-"""Connections to other members, framed or gRPC: options, TLS, signed calls."""
+"""Connections to other members, which are signed with the cluster secret."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import ssl
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, TypeVar
 
-import grpc
-import grpc.aio
-import msgpack
-import structlog
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
-from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unavailable, from_wire
+from holdfast_kvstore.errors import ConfigInvalid, Corrupt, DeadlineExceeded, Unavailable
 from holdfast_kvstore.metadata import frames
-from holdfast_kvstore.metadata.calls import TlsPems, may_grpc_accept
-from holdfast_kvstore.metadata.connection import keep_alive
+from holdfast_kvstore.metadata.calls import Headers, Method, Reply, TlsPems
+from holdfast_kvstore.metadata.connection import keep_alive, new_signature
+from holdfast_kvstore.metadata.pool import Pool, Watch
+from holdfast_kvstore.runtime.waiting import interruptible, monotonic, on_loop
 from holdfast_kvstore.security.reloading import Reloading
-from holdfast_kvstore.security.secret import (
-    NONCE_BYTES,
-    SIGNATURE_HEADER,
-    Secret,
-    body_digest,
-    sign,
-)
+from holdfast_kvstore.security.secret import SIGNATURE_HEADER, Secret
 from holdfast_kvstore.security.tls_files import (
     is_signed_by,
     read_certificates,
     read_private_key,
     server_context,
+    with_remedy,
 )
 from holdfast_kvstore.settings.addresses import split_address
-from holdfast_metanode.clock import Clock
 from holdfast_metanode.config import TlsSection
 
-_LOG = structlog.get_logger("tls")
-MESSAGE_BYTES_MAX = 64 << 20
-"""The largest gRPC message between members."""
-OPTIONS = (
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.keepalive_permit_without_calls", 1),
-    ("grpc.http2.max_pings_without_data", 0),
-    # By default a server closes idle connections that are pinged more often than every 5 minutes.
-    ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
-    # A member that restarts is tried again soon.
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-    # Despite its name, this is the time that the TCP, TLS and HTTP/2 handshakes may take together.
-    ("grpc.min_reconnect_backoff_ms", 2_000),
-)
-"""The options of every gRPC channel and server in the metadata cluster."""
-_KEPT_MAX = 16
 _CONNECT_S = 5.0
 _PROBE_S = 10
 _SILENCE_MS_MAX = 30_000
-_Reply = TypeVar("_Reply", bound=Message)
+_STREAM_S_MAX = 3600.0
 
 
 def tune(connection: socket.socket) -> None:
@@ -79,10 +48,11 @@ class TlsFiles:
     certificate: bytes
     key: bytes
     authority: bytes
+    server_context: ssl.SSLContext
 
     @classmethod
     def read(cls, section: TlsSection) -> TlsFiles:
-        """Reads the files. Raises ConfigInvalid for one that is missing, not PEM, or mismatched."""
+        """Reads the files. Raises ConfigInvalid for one that is missing, invalid or too weak."""
         certificate = read_certificates(section.certificate, "tls.certificate")
         key = read_private_key(section.key, "tls.key", section.certificate, certificate)
         authority = read_certificates(section.authority, "tls.ca_file")
@@ -91,7 +61,7 @@ class TlsFiles:
                 f"tls.certificate {section.certificate} was not signed by the CA in tls.ca_file "
                 f"{section.authority}"
             )
-        return cls(certificate, key, authority)
+        return cls(certificate, key, authority, server_context((), key, certificate))
 
     @classmethod
     def follow(cls, section: TlsSection) -> Reloading[TlsFiles]:
@@ -104,140 +74,87 @@ class TlsFiles:
         return self.key, self.certificate
 
     @cached_property
-    def server_context(self) -> ssl.SSLContext | None:
-        """The TLS context that accepts framed connections, or None if the files suit only gRPC."""
-        try:
-            return server_context((), self.key, self.certificate)
-        except ConfigInvalid as error:
-            _LOG.warning("serving only gRPC, which is much slower", reason=error.message)
-            return None
-
-    @cached_property
     def client_context(self) -> ssl.SSLContext:
         return TlsPems(self.authority).context()
 
-    def channel_credentials(self) -> grpc.ChannelCredentials:
-        return grpc.ssl_channel_credentials(self.authority)
-
 
 class Channels:
-    """Opens connections to other members, and signs calls with the cluster secret."""
+    """Calls other members. A call raises the member's error, or else Unavailable."""
 
-    def __init__(self, secret: Secret, clock: Clock, tls: Reloading[TlsFiles] | None) -> None:
-        self._secret = secret
-        self._clock = clock
-        self._tls = tls
-        self._kept: dict[str, grpc.aio.Channel] = {}
+    def __init__(
+        self, secret: Secret, unix_ms: Callable[[], int], tls: Reloading[TlsFiles] | None
+    ) -> None:
+        self._secret, self._unix_ms, self._tls = secret, unix_ms, tls
+        self._pool = Pool(self, self._context)
 
-    async def open_framed(
-        self, address: str
-    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
-        """Returns a connection with its signature sent, or None if the member has only gRPC.
+    def headers(self, signature: str = "") -> Headers:
+        """See `Credential.headers`. Each connection is signed once."""
+        signature = signature or new_signature(self._secret, self._unix_ms() // 1000)
+        return ((SIGNATURE_HEADER, signature),)
 
-        Raises OSError and Unavailable.
-        """
+    async def call(
+        self, address: str, method: str, request: Message, reply: type[Reply], deadline_s: float
+    ) -> Reply:
+        """Makes a unary call."""
+        return await on_loop(
+            lambda: self.call_blocking(address, method, request, reply, deadline_s)
+        )
+
+    def call_blocking(
+        self, address: str, method: str, request: Message, reply: type[Reply], deadline_s: float
+    ) -> Reply:
+        """Like `call`, for use on a thread."""
+        body, end_s = request.SerializeToString(), monotonic() + deadline_s
+        try:
+            with interruptible():
+                return reply.FromString(self._pool.call(address, method, body, end_s)[0])
+        except DeadlineExceeded as error:
+            raise Unavailable(error.message) from None
+        except DecodeError:
+            raise Corrupt(f"metadata node {address} sent a malformed response") from None
+
+    def stream(self, address: str, method: Method[Reply], request: Message) -> Watch[Reply]:
+        """Starts a streaming call, for use on a thread. It may also raise DeadlineExceeded."""
+        body = request.SerializeToString()
+        return self._pool.stream(address, method, body, _CONNECT_S, _STREAM_S_MAX)
+
+    def signing_at(self, unix_s: int) -> Channels:
+        """Returns new channels whose signatures claim this time. The caller must close them."""
+        return Channels(self._secret, lambda: unix_s * 1000, self._tls)
+
+    def close(self) -> None:
+        self._pool.close()
+
+    async def open(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Returns a connection with its signature sent. Raises OSError and Unavailable."""
         host, port = split_address(address)
-        own = frames.PLAIN_PREFACE if self._tls is None else frames.TLS_PREFACE
+        context = self._context()
+        own = frames.PLAIN_PREFACE if context is None else frames.TLS_PREFACE
         async with asyncio.timeout(_CONNECT_S):
             reader, writer = await asyncio.open_connection(host, port)
             try:
                 tune(writer.get_extra_info("socket"))
                 writer.write(own)
                 if (preface := await _read_preface(reader)) != own:
-                    if preface in (frames.PLAIN_PREFACE, frames.TLS_PREFACE):
-                        raise Unavailable("only one of the two members uses TLS")
-                    writer.transport.abort()
-                    return None
-                if self._tls is not None:
-                    await writer.start_tls(self._tls.current().client_context, server_hostname=host)
+                    raise Unavailable(frames.preface_mismatch(preface))
+                if context is not None:
+                    await writer.start_tls(context, server_hostname=host)
             except BaseException as error:
                 writer.transport.abort()
-                if may_grpc_accept(error):
-                    _LOG.warning("calling a member by gRPC, which is slower", reason=str(error))
-                    return None
+                if isinstance(error, ssl.SSLError):
+                    raise Unavailable(with_remedy(error)) from None
                 raise
-        writer.write(frames.headers_frame(dict(self.signed(frames.SIGNED_NAME, None))))
+        writer.write(frames.headers_frame(dict(self.headers())))
         return reader, writer
 
-    def open_async(self, address: str) -> grpc.aio.Channel:
-        if self._tls is None:
-            return grpc.aio.insecure_channel(address, options=OPTIONS)
-        return grpc.aio.secure_channel(
-            address, self._tls.current().channel_credentials(), options=OPTIONS
-        )
-
-    @asynccontextmanager
-    async def shared(self, address: str) -> AsyncIterator[grpc.aio.Channel]:
-        """As `open_async`, but the channel is kept for the next caller unless the call fails."""
-        channel = self._kept.pop(address, None) or self.open_async(address)
-        try:
-            yield channel
-        except BaseException:
-            await channel.close()
-            raise
-        if len(self._kept) >= _KEPT_MAX or self._kept.setdefault(address, channel) is not channel:
-            await channel.close()
-
-    async def call(
-        self, address: str, method: str, request: Message, reply: type[_Reply], deadline_s: float
-    ) -> _Reply:
-        """Makes a signed unary call on a shared channel. Raises what `error_of` returns."""
-        body = request.SerializeToString()
-        metadata = self.signed(method, body)
-        try:
-            async with self.shared(address) as channel:
-                send: Any = channel.unary_unary(method)
-                return reply.FromString(await send(body, metadata=metadata, timeout=deadline_s))
-        except grpc.aio.AioRpcError as error:
-            raise error_of(error) from error
-
-    async def close(self) -> None:
-        while self._kept:
-            await self._kept.popitem()[1].close()
-
-    def open(self, address: str) -> grpc.Channel:
-        """Opens a blocking gRPC channel, for use on a thread."""
-        if self._tls is None:
-            return grpc.insecure_channel(address, options=OPTIONS)
-        return grpc.secure_channel(
-            address, self._tls.current().channel_credentials(), options=OPTIONS
-        )
-
-    def signed(
-        self, method: str, body: bytes | None, at_s: int | None = None
-    ) -> tuple[tuple[str, str], ...]:
-        """Returns the metadata that authenticates one call.
-
-        `body` is the serialized request, or None for a stream. `at_s` overrides the Unix time.
-        """
-        credential = sign(
-            self._secret,
-            method,
-            b"" if body is None else body_digest(body),
-            self._clock.unix_ms() // 1000 if at_s is None else at_s,
-            os.urandom(NONCE_BYTES),
-        )
-        return ((SIGNATURE_HEADER, credential),)
+    def _context(self) -> ssl.SSLContext | None:
+        return None if self._tls is None else self._tls.current().client_context
 
 
 async def _read_preface(reader: asyncio.StreamReader) -> bytes:
     try:
         return await reader.readexactly(frames.PREFACE_BYTES)
-    except (asyncio.IncompleteReadError, ConnectionResetError):
+    except asyncio.IncompleteReadError as error:
+        return error.partial
+    except ConnectionResetError:
         return b""
-
-
-def error_of(error: grpc.RpcError | grpc.aio.AioRpcError) -> HoldfastError:
-    """Returns the error that the other member raised, or Unavailable if it did not respond."""
-    trailing: Any = error.trailing_metadata() if hasattr(error, "trailing_metadata") else None
-    # In grpcio 1.78, aio's Metadata has a keys() that yields pairs, which breaks dict() on it.
-    metadata: dict[str, Any] = dict(iter(trailing or ()))
-    code = metadata.get("holdfast-code")
-    text = (error.details() if hasattr(error, "details") else None) or str(error)
-    if not isinstance(code, str):
-        return Unavailable(f"the other metadata member did not respond: {text}")
-    try:
-        details = msgpack.unpackb(metadata.get("holdfast-details-bin", b"\x80"))
-    except ValueError as fault:
-        raise Corrupt(f"error details are not MessagePack: {fault}") from error
-    return from_wire(code, text, {str(name): str(value) for name, value in details.items()})

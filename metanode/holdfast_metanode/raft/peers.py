@@ -1,4 +1,4 @@
-"""The members' network: one connection to each, framed, or gRPC to a member of an older release."""
+"""The members' network: one connection to each, which carries Raft's messages."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-import grpc.aio
 import structlog
 
 from holdfast_kvstore.errors import Unavailable
@@ -21,7 +20,6 @@ from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.members_pb2 import MemberReport
-from holdfast_proto.meta_pb2_grpc import RaftStub
 
 _LOG = structlog.get_logger("raft")
 _EXCHANGE = "/holdfast.v1.Raft/Exchange"
@@ -181,7 +179,7 @@ class _Peer:
         self._write()
 
     def offer(self, frame: bytes) -> None:
-        """Sends a frame if the stream is framed, has begun, and is not congested."""
+        """Sends a frame if the stream has begun, and is not congested."""
         transport = self._transport
         if transport is None or transport.is_closing() or self._queue or not self._has_greeted:
             return
@@ -211,11 +209,10 @@ class _Peer:
             began = loop.time()
             try:
                 await self._connect(failures)
-            # Catch everything: a write to a call that just ended raises InvalidStateError, and a
-            # stream that is never reopened would cut the member off for good.
+            # Catch everything: a stream that is never reopened would cut the member off for good.
             except Exception as error:
                 level = _LOG.info if failures == 0 else _LOG.debug
-                level("member unreachable", member=self._member_id, error=_told(error))
+                level("member unreachable", member=self._member_id, error=repr(error))
             self._queue.clear()
             self._filled.clear()
             self._network.unreachable(self._member_id)
@@ -234,11 +231,7 @@ class _Peer:
         address = places[failures // 2 % len(places)]
         limit_s = None if address == places[0] else _SECOND_PLACE_S
         async with asyncio.timeout(limit_s):
-            if (connection := await self._network.channels.open_framed(address)) is not None:
-                await self._send_frames(places, *connection)
-                return
-            async with self._network.channels.open_async(address) as channel:
-                await self._stream(places, channel)
+            await self._send_frames(places, *await self._network.channels.open(address))
 
     async def _send_frames(
         self, places: tuple[str, ...], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -257,27 +250,6 @@ class _Peer:
             self._transport = None
             ended.cancel()
             writer.transport.abort()
-
-    async def _stream(self, places: tuple[str, ...], channel: grpc.aio.Channel) -> None:
-        """Sends until the stream breaks (raises) or the member's address has changed."""
-        call = RaftStub(channel).Exchange(metadata=self._network.channels.signed(_EXCHANGE, None))
-        ended = asyncio.ensure_future(call.code())
-        ended.add_done_callback(self._wake)
-        try:
-            while self._network.peer_addresses.addresses_of(self._member_id) == places:
-                if not ended.done():
-                    await self._filled.wait()
-                if ended.done():
-                    await call  # This raises the error that ended the call.
-                    return
-                await call.write(self._next_batch())
-        finally:
-            ended.remove_done_callback(self._wake)
-            ended.cancel()
-            call.cancel()
-
-    def _wake(self, _: object) -> None:
-        self._filled.set()
 
     def _take(self) -> list[bytes]:
         taken: list[bytes] = []
@@ -302,8 +274,3 @@ async def _read_refusal(reader: asyncio.StreamReader) -> Exception:
     except (OSError, frames.FrameError) as error:
         return error
     return Unavailable("the member has closed the connection")
-
-
-def _told(error: Exception) -> str:
-    details = error.details() if isinstance(error, grpc.aio.AioRpcError) else None
-    return details or repr(error)

@@ -5,17 +5,16 @@ from __future__ import annotations
 import threading
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 
-import grpc
-
-from holdfast_kvstore.errors import Corrupt, Unavailable
-from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_kvstore.errors import Corrupt, DeadlineExceeded, Unavailable
+from holdfast_kvstore.metadata.calls import Method
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.store.interface import Checkpoint, Store
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from holdfast_proto.meta_pb2_grpc import RaftStub
 
-_FETCH = "/holdfast.v1.Raft/FetchSnapshot"
+_FETCH = Method("/holdfast.v1.Raft/FetchSnapshot", meta.SnapshotPiece)
 _POLL_S = 0.1
 
 
@@ -63,43 +62,42 @@ class Downloads:
 
     def pieces(self, address: str, request: meta.FetchSnapshotRequest) -> Iterator[bytes]:
         """Yields the content from `request.offset` on. Raises HoldfastError."""
-        metadata = self._channels.signed(_FETCH, request.SerializeToString())
         progressed, ended = threading.Event(), threading.Event()
-        with self._channels.open(address) as channel:
-            call = RaftStub(channel).FetchSnapshot(request, metadata=metadata)
-            threading.Thread(
-                target=self._watch, args=(call, progressed, ended), name="download", daemon=True
-            ).start()
-            try:
+        try:
+            with closing(self._channels.stream(address, _FETCH, request)) as call:
+                watched = (call.cancel, progressed, ended)
+                threading.Thread(
+                    target=self._watch, args=watched, name="download", daemon=True
+                ).start()
                 yield from _contents(call, request.offset, progressed)
-            except grpc.RpcError as error:
-                raise error_of(error) from error
-            finally:
-                ended.set()
+        except DeadlineExceeded as error:  # `stage` resumes a stream that has made progress.
+            raise Unavailable(error.message) from None
+        finally:
+            ended.set()
 
-    def _watch(self, call: grpc.Call, progressed: threading.Event, ended: threading.Event) -> None:
+    def _watch(
+        self, cancel: Callable[[], None], progressed: threading.Event, ended: threading.Event
+    ) -> None:
         stalled_s = 0.0
         while not (stalled_s >= self._stall_s or self._cancelled.is_set() or ended.wait(_POLL_S)):
             stalled_s = 0.0 if progressed.is_set() else stalled_s + _POLL_S
             progressed.clear()
-        call.cancel()
+        cancel()
 
 
 def _contents(
     pieces: Iterable[meta.SnapshotPiece], offset: int, progressed: threading.Event
 ) -> Iterator[bytes]:
-    """Yields the verified bytes from `offset` on. An old release also sends the bytes before
-    `offset`, and these are skipped."""
+    """Yields the verified bytes from `offset` on."""
     for piece in pieces:
         progressed.set()
-        if piece.offset > offset or zlib.crc32(piece.bytes) != piece.crc32:
+        if piece.offset != offset or zlib.crc32(piece.bytes) != piece.crc32:
             raise Corrupt(
                 f"the piece at offset {piece.offset} of checkpoint {piece.index} is corrupt or "
                 f"out of order (expected offset {offset}): fetch it again"
             )
-        if content := piece.bytes[offset - piece.offset :]:
-            offset += len(content)
-            yield content
+        offset += len(piece.bytes)
+        yield piece.bytes
         if piece.last:
             return
     raise Corrupt(f"checkpoint ended after {offset} bytes without a last piece")

@@ -17,14 +17,24 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from holdfast_kvstore.errors import HoldfastError, Unavailable
-from holdfast_kvstore.metadata.frames import to_short_wire
+from holdfast_kvstore.metadata.frames import FRAME_BYTES_MAX, to_short_wire
 from holdfast_kvstore.security.reloading import reloading_credentials
 from holdfast_metanode.connection import Connection
-from holdfast_metanode.raft.channels import OPTIONS
 from holdfast_metanode.server.relay import Relay
 from holdfast_metanode.services.calls.dispatcher import Dispatcher, Route
 from holdfast_metanode.services.registry import SERVICES
 
+OPTIONS = (
+    ("grpc.max_receive_message_length", FRAME_BYTES_MAX),
+    ("grpc.max_send_message_length", FRAME_BYTES_MAX),
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.max_pings_without_data", 0),
+    # By default a server closes idle connections that are pinged more often than every 5 minutes.
+    # Members of 0.4.0 ping every 10 s.
+    ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
+)
 _HEALTH_INTERVAL_S = 0.2
 CAUGHT_UP = "caught-up"
 """The health check that a rolling upgrade polls before it restarts the next member."""

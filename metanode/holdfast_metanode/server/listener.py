@@ -74,7 +74,7 @@ class Listener:
         sockets: list[socket.socket],
         framed: FramedServer,
         relay: Relay,
-        tls: Callable[[], ssl.SSLContext | None] | None,
+        tls: Callable[[], ssl.SSLContext] | None,
     ) -> None:
         self._sockets = sockets
         self._framed = framed
@@ -146,8 +146,6 @@ class Listener:
                     await self._relay.run(accepted, first, peer)
                 return
             context = None if self._tls is None else self._tls()
-            if self._tls is not None and context is None:
-                return  # The caller falls back to gRPC.
             own = PLAIN_PREFACE if context is None else TLS_PREFACE
             accepted.sendall(own)
             if first == own:

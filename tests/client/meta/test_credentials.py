@@ -14,7 +14,7 @@ KEY = "hf_0123456789abcdefghijklmnopqrstuv"
 
 
 def key_sent(key: str) -> str:
-    return dict(TenantCredential("team", key).headers("method", b""))["holdfast-key"]
+    return dict(TenantCredential("team", key).headers())["holdfast-key"]
 
 
 @pytest.mark.parametrize("written", [KEY, f"{KEY}\n", f"  {KEY}\r\n"])

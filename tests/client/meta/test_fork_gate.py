@@ -1,32 +1,17 @@
-"""The gate that keeps threads out of gRPC while the process forks."""
+"""The gate that keeps threads out of an import while the process forks."""
 
 from __future__ import annotations
 
-import gc
 import threading
-import weakref
 
-from holdfast_kvstore.metadata.channels import GrpcWatch
-from holdfast_kvstore.runtime.fork_gate import FORK_S_MAX, ForkGate
-from holdfast_proto import meta_pb2 as pb
+from holdfast_kvstore.runtime.fork_gate import ForkGate
 
 PATIENCE_S = 120.0
-
-
-class Stream:
-    """A streaming call that nobody answers."""
-
-    cancelled = False
-
-    def __next__(self) -> pb.MapReply:
-        raise StopIteration
-
-    def cancel(self) -> None:
-        self.cancelled = True
+FORK_S_MAX = 1.0
 
 
 def test_a_fork_waits_for_calls_and_new_calls_wait_for_the_fork() -> None:
-    gate, inside, leave = ForkGate(), threading.Event(), threading.Event()
+    gate, inside, leave = ForkGate(PATIENCE_S), threading.Event(), threading.Event()
     forking, entered = threading.Event(), threading.Event()
 
     def call() -> None:
@@ -43,7 +28,7 @@ def test_a_fork_waits_for_calls_and_new_calls_wait_for_the_fork() -> None:
     for caller in callers:
         caller.start()
     assert inside.wait(PATIENCE_S)
-    gate.add_stream("stream", leave.set)  # what a fork ends is what the first caller waits for
+    threading.Timer(0.1, leave.set).start()
     gate.before_fork()
     assert leave.is_set()
     forking.set()
@@ -55,7 +40,7 @@ def test_a_fork_waits_for_calls_and_new_calls_wait_for_the_fork() -> None:
 
 
 def test_a_call_outwaits_a_fork_that_waits_for_as_long_as_it_may() -> None:
-    gate, entered = ForkGate(), threading.Event()
+    gate, entered = ForkGate(FORK_S_MAX), threading.Event()
 
     def call() -> None:
         with gate.inside():
@@ -68,13 +53,3 @@ def test_a_call_outwaits_a_fork_that_waits_for_as_long_as_it_may() -> None:
     gate.after_fork_in_parent()
     assert entered.wait(PATIENCE_S)
     caller.join(PATIENCE_S)
-
-
-def test_a_cancelled_watch_is_not_kept() -> None:
-    stream = Stream()
-    watch = GrpcWatch("127.0.0.1:1", stream)
-    known = weakref.ref(watch)
-    watch.cancel()
-    del watch
-    gc.collect()
-    assert stream.cancelled and known() is None

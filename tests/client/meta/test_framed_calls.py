@@ -29,8 +29,7 @@ from holdfast_kvstore.security.secret import (
 )
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
-from tests.client.meta.framed_members import FramedMember
-from tests.support.client.fake_members import FakeMember
+from tests.support.client.fake_members import FramedMember
 from tests.support.metanode.certificates import make_certificate
 
 PATIENCE_S = 60
@@ -169,13 +168,6 @@ def test_concurrent_commands_never_share_a_client_id(connect):
     client, first, second = connect("127.0.0.1:1"), ns.WriteBatch(), ns.WriteBatch()
     with client.numbered(first), client.numbered(second):
         assert first.client_id != second.client_id
-
-
-def test_a_member_of_an_earlier_release_is_called_over_grpc_from_a_loop_too(stack, connect):
-    old = FakeMember(lambda *_: REPLY)
-    stack.callback(old.stop)
-    client = connect(old.address)
-    assert asyncio.run(on_loop(lambda: read(client))) == read(client) == 7
 
 
 def test_reads_leave_a_busy_leader_and_return_when_redirected(member, connect, monkeypatch):

@@ -6,7 +6,7 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from threading import Event
 
@@ -17,8 +17,10 @@ import holdfast
 from holdfast._meta.credentials import ClusterCredential, TenantCredential
 from holdfast._meta.metadata_methods import DESCRIBE_SPACE, OPEN_SPACE, STATUS, WATCH_MAP
 from holdfast.local_cluster.layout import free_ports
+from holdfast_kvstore.metadata.calls import TlsPems
 from holdfast_kvstore.metadata.client import ATTEMPT_S, MetadataClient
-from holdfast_kvstore.security.secret import ReplayCache, Secret, body_digest, verify
+from holdfast_kvstore.metadata.frames import SIGNED_NAME
+from holdfast_kvstore.security.secret import ReplayCache, Secret, verify
 from holdfast_proto import meta_pb2 as pb
 from tests.support.client.fake_members import Answer, FakeMember
 from tests.support.metanode.certificates import make_certificate
@@ -46,14 +48,14 @@ def describe(client: MetadataClient, deadline_s: float = 5) -> pb.SpaceInfo:
     return client.call(DESCRIBE_SPACE, pb.SpaceName(name="space"), deadline_s)
 
 
-def found(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+def found(name: str, body: bytes) -> bytes:
     return pb.SpaceInfo(name="space", number=7).SerializeToString()
 
 
 def test_a_follower_names_the_leader_which_is_asked_from_then_on(member: Make) -> None:
     leader = member(found)
 
-    def redirect(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+    def redirect(name: str, body: bytes) -> bytes:
         raise holdfast.NotLeader(leader.address)
 
     follower = member(redirect)
@@ -67,8 +69,8 @@ def test_a_follower_names_the_leader_which_is_asked_from_then_on(member: Make) -
 def test_two_members_that_name_each_other_end_at_the_deadline(member: Make) -> None:
     addresses: list[str] = []
 
-    def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
-        raise holdfast.NotLeader(addresses[0] if context.peer() else None)
+    def answer(name: str, body: bytes) -> bytes:
+        raise holdfast.NotLeader(addresses[0])
 
     first, second = member(answer), member(answer)
     addresses.append(second.address)
@@ -88,9 +90,9 @@ def test_a_dead_member_is_passed_over(member: Make) -> None:
     client.close()
 
 
-def test_a_member_that_cancels_the_call_as_it_stops_is_passed_over(member: Make) -> None:
-    def cancel(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
-        context.abort(grpc.StatusCode.CANCELLED, "CANCELLED")
+def test_a_member_that_closes_the_connection_as_it_stops_is_passed_over(member: Make) -> None:
+    def cancel(name: str, body: bytes) -> bytes:
+        raise ConnectionResetError
 
     client = client_of(member(cancel).address, member(found).address)
     assert describe(client).number == 7
@@ -100,7 +102,7 @@ def test_a_member_that_cancels_the_call_as_it_stops_is_passed_over(member: Make)
 def test_a_member_that_hangs_takes_a_part_of_the_deadline_only(member: Make) -> None:
     release = Event()
 
-    def hang(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+    def hang(name: str, body: bytes) -> bytes:
         release.wait(10)
         return b""
 
@@ -115,11 +117,9 @@ def test_a_member_that_hangs_takes_a_part_of_the_deadline_only(member: Make) -> 
 
 @pytest.mark.slow
 def test_a_call_that_outlasts_the_first_attempts_succeeds_within_its_deadline(member):
-    def slow(name, body, context):
-        abandoned = Event()
-        context.add_callback(abandoned.set)
-        abandoned.wait(ATTEMPT_S + 0.5)
-        return found(name, body, context)
+    def slow(name, body):
+        Event().wait(ATTEMPT_S + 0.5)
+        return found(name, body)
 
     client = client_of(member(slow).address)
     try:
@@ -131,7 +131,7 @@ def test_a_call_that_outlasts_the_first_attempts_succeeds_within_its_deadline(me
 def test_a_retry_repeats_client_id_and_sequence(member: Make) -> None:
     seen: list[tuple[bytes, int]] = []
 
-    def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+    def answer(name: str, body: bytes) -> bytes:
         request = pb.OpenSpaceRequest.FromString(body)
         seen.append((request.client_id, request.sequence))
         if len(seen) < 3:
@@ -146,7 +146,7 @@ def test_a_retry_repeats_client_id_and_sequence(member: Make) -> None:
 
 
 def test_the_servers_error_arrives_as_its_class_with_its_details(member: Make) -> None:
-    def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+    def answer(name: str, body: bytes) -> bytes:
         raise holdfast.SpaceMismatch("team/space", "block_bytes", "4096", "8192")
 
     server = member(answer)
@@ -155,17 +155,6 @@ def test_the_servers_error_arrives_as_its_class_with_its_details(member: Make) -
         describe(client)
     assert (caught.value.stored, caught.value.asked) == ("4096", "8192")
     assert len(server.asked) == 1
-    client.close()
-
-
-def test_an_error_of_grpc_itself_becomes_a_public_one(member: Make) -> None:
-    def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
-        context.abort(grpc.StatusCode.UNAUTHENTICATED, "no such key")
-        raise AssertionError("abort raises")
-
-    client = client_of(member(answer).address)
-    with pytest.raises(holdfast.Unauthenticated, match="no such key"):
-        describe(client)
     client.close()
 
 
@@ -193,49 +182,39 @@ def test_closing_ends_a_call_under_way(member: Make) -> None:
         describe(client)
 
 
-def test_headers_of_a_tenant_and_of_an_operator(member: Make) -> None:
-    headers: list[dict[str, str | bytes]] = []
-    bodies: list[bytes] = []
+def test_a_tenant_sends_its_key_and_an_operator_signs_each_call(member: Make) -> None:
+    server = member(lambda *_: b"")
+    with closing(client_of(server.address)) as tenant:
+        describe(tenant)
+    assert server.headers.pop() == {"holdfast-tenant": "team", "holdfast-key": "key"}
 
-    def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
-        headers.append(dict(context.invocation_metadata()))
-        bodies.append(body)
-        return b""
-
-    address = member(answer).address
-    tenant = client_of(address)
-    describe(tenant)
-    tenant.close()
-    assert headers[0]["holdfast-tenant"] == "team"
-    assert headers[0]["holdfast-key"] == "key"
-
-    secret = Secret(b"s" * 32)
-    operator = MetadataClient([address], ClusterCredential(secret))
-    operator.call(STATUS, pb.StatusRequest(), 5)
-    operator.close()
-    verify(
-        secret,
-        str(headers[1]["holdfast-signature"]),
-        STATUS.path,
-        body_digest(bodies[1]),
-        int(time.time()),
-        ReplayCache(),
-    )
+    secret, replays = Secret(b"s" * 32), ReplayCache()
+    with closing(MetadataClient([server.address], ClusterCredential(secret))) as operator:
+        for _ in range(3):
+            operator.call(STATUS, pb.StatusRequest(), 5)
+    assert (len(server.connections), len(server.headers)) == (2, 3)
+    for headers in server.headers:
+        verify(secret, headers["holdfast-signature"], SIGNED_NAME, b"", int(time.time()), replays)
 
 
 def test_a_key_is_not_shown() -> None:
     assert "hunter2" not in repr(TenantCredential("team", "hunter2"))
 
 
-def test_a_member_that_speaks_tls_is_told_by_the_missing_authority(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_a_server_that_speaks_only_http2_is_named_as_such(tmp_path: Path, has_tls: bool) -> None:
     make_certificate(tmp_path)
-    pair = ((tmp_path / "tls.key").read_bytes(), (tmp_path / "tls.pem").read_bytes())
+    key, pem = (tmp_path / "tls.key").read_bytes(), (tmp_path / "tls.pem").read_bytes()
     server = grpc.server(ThreadPoolExecutor(1))
-    port = server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([pair]))
+    if has_tls:
+        port = server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([(key, pem)]))
+    else:
+        port = server.add_insecure_port("127.0.0.1:0")
     server.start()
-    client = client_of(f"127.0.0.1:{port}")
+    credential = TenantCredential("team", "key")
+    client = MetadataClient([f"127.0.0.1:{port}"], credential, TlsPems(pem) if has_tls else None)
     try:
-        with pytest.raises(holdfast.Unavailable, match="if the cluster uses TLS, pass --ca-cert"):
+        with pytest.raises(holdfast.Unavailable, match="passes TCP through, not only HTTP/2"):
             describe(client, 2)
     finally:
         client.close()
@@ -252,7 +231,7 @@ def test_a_member_that_does_not_run_is_not_taken_for_one_with_tls() -> None:
 
 
 def test_a_member_that_answered_was_reached(member: Make) -> None:
-    def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+    def answer(name: str, body: bytes) -> bytes:
         raise holdfast.NotLeader(None)
 
     client = client_of(member(answer).address)
@@ -286,7 +265,7 @@ def test_a_wrong_address_that_a_member_advertises_keeps_nobody_out(member: Make)
         "ListSpaces": pb.ListSpacesReply(spaces=[pb.SpaceInfo(name="space")]),
     }
 
-    def answer(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+    def answer(name: str, body: bytes) -> bytes:
         return answers[name].SerializeToString() if name in answers else b""
 
     with holdfast.connect(member(answer).address, tenant="team", key="key") as cluster:
@@ -294,7 +273,7 @@ def test_a_wrong_address_that_a_member_advertises_keeps_nobody_out(member: Make)
 
 
 def test_a_leader_whose_address_is_wrong_is_looked_for_at_the_others(member: Make) -> None:
-    def redirect(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+    def redirect(name: str, body: bytes) -> bytes:
         raise holdfast.NotLeader("10.0.0.1:73000")
 
     client = client_of(member(redirect).address, member(found).address)
@@ -310,32 +289,8 @@ def test_connecting_sends_nothing() -> None:
         cluster.space("space")
 
 
-def test_a_stream_whose_channel_closes_before_it_starts_is_closed(member: Make) -> None:
-    class Closing(TenantCredential):
-        """Asked for between the channel and the call."""
-
-        def headers(self, method: str, body: bytes) -> tuple[tuple[str, str], ...]:
-            client.close()
-            return super().headers(method, body)
-
-    client = MetadataClient([member(found).address], Closing("team", "key"))
+def test_a_stream_of_a_closed_client_is_closed(member: Make) -> None:
+    client = client_of(member(found).address)
+    client.close()
     with pytest.raises(holdfast.Closed):
         client.stream(WATCH_MAP, pb.MapRequest(), 5)
-
-
-def test_a_call_that_succeeds_without_a_message_is_retried() -> None:
-    """gRPC reports that when a channel is closed at the moment the response arrives."""
-    responses = iter([[], [pb.SpaceInfo(number=7).SerializeToString()]])
-    service, _, name = DESCRIBE_SPACE.path[1:].partition("/")
-    handler: grpc.RpcMethodHandler[bytes, bytes] = grpc.unary_stream_rpc_method_handler(
-        lambda request, context: iter(next(responses))
-    )
-    with ThreadPoolExecutor(1) as pool:
-        server = grpc.server(pool, [grpc.method_handlers_generic_handler(service, {name: handler})])
-        client = client_of(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
-        server.start()
-        try:
-            assert describe(client).number == 7
-        finally:
-            client.close()
-            server.stop(0).wait(30)

@@ -1,4 +1,4 @@
-"""A node's threads against a member that answers as the test says, over real gRPC."""
+"""A node's threads against a member that answers as the test says."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from holdfast_kvstore.errors import (
     Unavailable,
     WrongCluster,
 )
+from holdfast_kvstore.security.tls_files import server_context
 from holdfast_proto import meta_pb2
 from tests.support.datanode.certificates import self_signed
 from tests.support.datanode.maps import cluster_map
@@ -155,8 +156,8 @@ def test_a_follower_names_the_leader(tmp_path: Path, service: MembershipService)
 
 
 def test_members_are_spoken_to_over_tls_when_their_authority_is_known(tmp_path: Path) -> None:
-    authority, credentials = self_signed()
-    with MembershipService(credentials=credentials) as service:
+    authority, key = self_signed()
+    with MembershipService(tls=server_context((), key, authority)) as service:
         rig = Rig(tmp_path, service.address, authority=authority)
         assert rig.membership.join(DESCRIPTION, DEADLINE_MS).node == 42
         rig.close()

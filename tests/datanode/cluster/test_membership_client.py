@@ -1,4 +1,4 @@
-"""A data node's calls to the metadata cluster, over real gRPC."""
+"""A data node's calls to the metadata cluster."""
 
 from contextlib import closing
 from threading import Event
@@ -11,11 +11,9 @@ from tests.support.datanode.membership_service import SECRET, MembershipService
 
 
 class SlowService(MembershipService):
-    def Join(self, request, context):
-        abandoned = Event()
-        context.add_callback(abandoned.set)
-        abandoned.wait(2)
-        return super().Join(request, context)
+    def Join(self, request):
+        Event().wait(2)
+        return super().Join(request)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""A member's server accepts the keepalive pings of other members."""
+"""A member's server accepts the keepalive pings of members of 0.4.0, which call by gRPC."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import grpc.aio
 import pytest
 
-from holdfast_metanode.raft.channels import OPTIONS
+from holdfast_metanode.server.grpc_server import OPTIONS
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import RaftServicer, RaftStub, add_RaftServicer_to_server
 

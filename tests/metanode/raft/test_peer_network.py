@@ -4,30 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import AsyncIterator
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import cast
 
-import grpc
-import grpc.aio
 import pytest
 
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.errors import Unavailable
+from holdfast_kvstore.metadata.frames import Kind, frame
 from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.config import parse_config
-from holdfast_metanode.raft.channels import OPTIONS, Channels
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.raft.interfaces import RoleStatus
 from holdfast_metanode.raft.peers import PeerAddresses, PeerNetwork
 from holdfast_metanode.raft.requests import Item, Unreachable
 from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from holdfast_proto.meta_pb2_grpc import RaftServicer, add_RaftServicer_to_server
+from tests.support.client.fake_members import FramedMember
 from tests.support.metanode.rig import MachineRig
 from tests.support.sites.proxy import DelayingProxy
 
@@ -37,44 +35,32 @@ RESTARTS = 8
 DEADLINE_S = 120
 
 
-class _Listener(RaftServicer):
+class _Listener(FramedMember):
     """Another member, as far as its network goes."""
 
-    def __init__(self) -> None:
+    def __init__(self, port: int) -> None:
         self.all_heard = asyncio.Event()
         self.asked_for_snapshot = asyncio.Event()
-        self.registered: asyncio.Future[tuple[int, str]] = asyncio.Future()
+        self.registered: asyncio.Queue[tuple[int, str]] = asyncio.Queue()
         self._missing = set(MEMBERS)
+        self._on_loop = asyncio.get_running_loop().call_soon_threadsafe
+        super().__init__(self._answer, port=port)
 
-    async def Exchange(
-        self, request_iterator: AsyncIterator[meta.RaftBatch], context: Any
-    ) -> meta.RaftDone:
-        async for batch in request_iterator:
-            self._missing -= {RaftMessage.parse(data).to for data in batch.messages}
+    def _answer(self, name: str, body: bytes) -> bytes:
+        if name == "RaftBatch":
+            messages = meta.RaftBatch.FromString(body).messages
+            self._missing -= {RaftMessage.parse(data).to for data in messages}
             if not self._missing:
-                self.all_heard.set()
-        return meta.RaftDone()
-
-    async def FetchSnapshot(
-        self, request: meta.FetchSnapshotRequest, context: Any
-    ) -> AsyncIterator[meta.SnapshotPiece]:
-        yield meta.SnapshotPiece(index=request.index, bytes=b"one", crc32=zlib.crc32(b"one"))
-        self.asked_for_snapshot.set()
-        await asyncio.get_running_loop().create_future()  # the next piece never comes
-
-    async def JoinMember(self, request: meta.MemberRequest, context: Any) -> meta.JoinMemberReply:
-        if not self.registered.done():
-            self.registered.set_result((request.id, request.address))
-        return meta.JoinMemberReply()
-
-
-async def _listen(port: int) -> tuple[grpc.aio.Server, _Listener]:
-    server = grpc.aio.server(options=OPTIONS)
-    listener = _Listener()
-    add_RaftServicer_to_server(listener, server)
-    server.add_insecure_port(f"127.0.0.1:{port}")
-    await server.start()
-    return server, listener
+                self._on_loop(self.all_heard.set)
+        elif name == "FetchSnapshot":  # The second piece never comes.
+            self._on_loop(self.asked_for_snapshot.set)
+            piece = meta.SnapshotPiece(bytes=b"one", crc32=zlib.crc32(b"one"))
+            return frame(Kind.ITEM, piece.SerializeToString())
+        elif name == "JoinMember":
+            request = meta.MemberRequest.FromString(body)
+            self._on_loop(self.registered.put_nowait, (request.id, request.address))
+            return frame(Kind.REPLY, b"")
+        return b""
 
 
 def _heartbeat(member: int) -> RaftMessage:
@@ -94,7 +80,7 @@ async def _chatter(network: PeerNetwork, enough: asyncio.Event) -> None:
 
 
 def _channels() -> Channels:
-    return Channels(Secret(b"s" * 32), SystemClock(), None)
+    return Channels(Secret(b"s" * 32), SystemClock().unix_ms, None)
 
 
 def _all_at(port: int) -> dict[int, str]:
@@ -119,11 +105,11 @@ async def _restart_while_sending() -> list[Item]:
     chatter = asyncio.create_task(_chatter(network, enough))
     try:
         for _ in range(RESTARTS):
-            server, listener = await _listen(port)
+            listener = _Listener(port)
             try:
                 await asyncio.wait_for(listener.all_heard.wait(), DEADLINE_S)
             finally:
-                await server.stop(None)
+                listener.stop()
     finally:
         enough.set()
         await chatter
@@ -142,7 +128,7 @@ async def _reach_where_configured() -> None:
     peer_addresses = PeerAddresses(_all_at(configured))
     peer_addresses.learn(_all_at(registered).items())
     network = _network(peer_addresses, [])
-    server, listener = await _listen(configured)
+    listener = _Listener(configured)
     enough = asyncio.Event()
     chatter = asyncio.create_task(_chatter(network, enough))
     try:
@@ -151,7 +137,7 @@ async def _reach_where_configured() -> None:
         enough.set()
         await chatter
         await network.close()
-        await server.stop(None)
+        listener.stop()
 
 
 def test_member_that_left_its_registered_address_is_looked_for_where_it_is_configured() -> None:
@@ -161,7 +147,7 @@ def test_member_that_left_its_registered_address_is_looked_for_where_it_is_confi
 
 async def _reach_over_a_slow_link():
     (port,) = free_ports(1)
-    server, listener = await _listen(port)
+    listener = _Listener(port)
     link = DelayingProxy(f"127.0.0.1:{port}", delay_s=0.3)
     network = _network(PeerAddresses(dict.fromkeys(MEMBERS, link.address)), [])
     enough = asyncio.Event()
@@ -173,7 +159,7 @@ async def _reach_over_a_slow_link():
         await chatter
         await network.close()
         link.close()
-        await server.stop(None)
+        listener.stop()
 
 
 def test_member_is_reached_although_the_handshake_outlasts_the_reconnect_backoff():
@@ -183,7 +169,7 @@ def test_member_is_reached_although_the_handshake_outlasts_the_reconnect_backoff
 async def _register_without_a_leader() -> tuple[int, str]:
     """A member starts at port 2; that it is at port 1 is what its cluster knows."""
     silent, answering = (f"127.0.0.1:{port}" for port in free_ports(2))
-    server, listener = await _listen(int(answering.rpartition(":")[2]))
+    listener = _Listener(int(answering.rpartition(":")[2]))
     values = {
         "member": {"id": 1, "data": "unused"},
         "cluster": {"secret": "env:NONE", "initial_members": [{"id": 1, "address": "127.0.0.1:2"}]},
@@ -196,15 +182,17 @@ async def _register_without_a_leader() -> tuple[int, str]:
         leader_address=lambda: None,
         jobs=Jobs(),
     )
-    join_client = JoinClient(_channels(), 1, "127.0.0.1:2")
+    channels = _channels()
+    join_client = JoinClient(channels, 1, "127.0.0.1:2")
     registrar = Registrar(join_client, cast(MemberContext, member), "127.0.0.1:2")
     running = asyncio.create_task(registrar.run())
     try:
-        return await asyncio.wait_for(listener.registered, DEADLINE_S)
+        return await asyncio.wait_for(listener.registered.get(), DEADLINE_S)
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-        await server.stop(None)
+        channels.close()
+        listener.stop()
 
 
 def test_member_that_moved_registers_though_it_hears_of_no_leader() -> None:
@@ -214,7 +202,7 @@ def test_member_that_moved_registers_though_it_hears_of_no_leader() -> None:
 
 async def _close_while_fetching() -> None:
     (port,) = free_ports(1)
-    server, listener = await _listen(port)
+    listener = _Listener(port)
     network = _network(PeerAddresses(_all_at(port)), [])
     descriptor = records.CheckpointDescriptor(index=7, member=MEMBERS[0])
     try:
@@ -226,7 +214,7 @@ async def _close_while_fetching() -> None:
         with pytest.raises(Unavailable):
             await asyncio.to_thread(list, network.fetch(descriptor))
     finally:
-        await server.stop(None)
+        listener.stop()
 
 
 def test_a_snapshot_that_is_being_fetched_does_not_outlast_the_network() -> None:

@@ -1,45 +1,90 @@
-"""Metadata members that answer what a test says, over real gRPC on the loopback."""
+"""Metadata members that answer what a test says, over the framed protocol on the loopback."""
 
-from __future__ import annotations
-
+import select
+import socket
+import socketserver
+import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
-import grpc
-import msgpack
+from holdfast_kvstore.errors import HoldfastError
+from holdfast_kvstore.metadata import frames
+from holdfast_kvstore.metadata.frames import Kind
 
-from holdfast_kvstore.errors import HoldfastError, to_wire
-
-Answer = Callable[[str, bytes, grpc.ServicerContext], bytes]
+Answer = Callable[[str, bytes], bytes]
 
 
-class FakeMember(grpc.GenericRpcHandler):
-    """One member; `answer(method, body, context)` makes every unary answer."""
+class FramedMember(socketserver.ThreadingTCPServer):
+    """`answer(name, request)` returns the frames that respond to a call, or raises its error.
 
-    def __init__(self, answer: Answer) -> None:
-        self.asked: list[str] = []
-        self._answer = answer
-        self._server = grpc.server(ThreadPoolExecutor(4))
-        self._server.add_generic_rpc_handlers((self,))
-        self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
-        self._server.start()
+    It may also yield the frames. A Raft batch comes with the name `RaftBatch`.
+    """
 
-    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[bytes, bytes]:
-        name = details.method.rpartition("/")[2]
+    allow_reuse_address = True
+    request_queue_size = 128
 
-        def handle(body: bytes, context: grpc.ServicerContext) -> bytes:
-            self.asked.append(name)
-            try:
-                return self._answer(name, body, context)
-            except HoldfastError as error:
-                code, message, more = to_wire(error)
-                context.set_trailing_metadata(
-                    (("holdfast-code", code), ("holdfast-details-bin", msgpack.packb(more)))
-                )
-                context.abort(getattr(grpc.StatusCode, error.grpc_status), message)
-                raise
+    def __init__(self, answer, tls=None, port=0):
+        super().__init__(("127.0.0.1", port), None)
+        self.address = f"127.0.0.1:{self.server_address[1]}"
+        self.answer, self._tls = answer, tls
+        self.asked, self.headers, self.connections = [], [], []
+        self.hung_up = threading.Event()
+        self.caller = threading.local()
+        """`caller.headers` are those of the call that this thread answers."""
+        threading.Thread(target=self.serve_forever, args=(0.01,)).start()
 
-        return grpc.unary_unary_rpc_method_handler(handle)
+    def finish_request(self, connection, _):
+        self.connections.append(connection)
+        ours = frames.TLS_PREFACE if self._tls else frames.PLAIN_PREFACE
+        with suppress(OSError):
+            theirs = connection.recv(frames.PREFACE_BYTES, socket.MSG_WAITALL)
+            connection.sendall(ours)
+            if theirs == ours and self._tls:
+                with self._tls.wrap_socket(connection.dup(), server_side=True) as secured:
+                    self._serve(secured)
+            elif theirs == ours:
+                self._serve(connection)
+        self.hung_up.set()
 
-    def stop(self) -> None:
-        self._server.stop(0).wait(5)
+    def _serve(self, connection):
+        parser, self.caller.connection = frames.FrameParser(), connection
+        while data := connection.recv(1 << 16):
+            parser.feed(data)
+            for kind, body in iter(parser.take, None):
+                if kind is Kind.HEADERS:
+                    self.caller.headers = frames.parse_headers(body)
+                    self.headers.append(self.caller.headers)
+                    continue
+                method, request = "RaftBatch", body
+                if kind is Kind.CALL:
+                    method, request, _ = frames.parse_call(body)
+                self.asked.append(name := method.rpartition("/")[2])
+                try:
+                    response = self.answer(name, request)
+                    for data in [response] if isinstance(response, bytes) else response:
+                        connection.sendall(data)
+                except HoldfastError as error:
+                    connection.sendall(frames.error_frame(error))
+
+    def is_caller_waiting(self):
+        """Returns whether the connection of the call that this thread answers is still open."""
+        poller = select.poll()
+        poller.register(self.caller.connection, select.POLLRDHUP)
+        return not poller.poll(0)
+
+    def close_connections(self):
+        for connection in self.connections:
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+
+    def stop(self):
+        self.shutdown()
+        self.close_connections()
+        self.server_close()
+
+
+class FakeMember(FramedMember):
+    """`answer(name, request)` returns the serialized response of a unary call."""
+
+    def __init__(self, answer: Answer, tls=None) -> None:
+        super().__init__(lambda *call: frames.frame(Kind.REPLY, answer(*call)), tls)

@@ -5,17 +5,14 @@ from __future__ import annotations
 import datetime as dt
 import ipaddress
 
-import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 
-def self_signed(
-    life: dt.timedelta = dt.timedelta(hours=1),
-) -> tuple[bytes, grpc.ServerCredentials]:
-    """(PEM of the authority, credentials of a server on 127.0.0.1 that it signed: itself)."""
+def self_signed(life: dt.timedelta = dt.timedelta(hours=1)) -> tuple[bytes, bytes]:
+    """Returns the PEM certificate and key of a server on 127.0.0.1 that is its own CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test")])
     now = dt.datetime.now(dt.UTC)
@@ -38,4 +35,4 @@ def self_signed(
         serialization.PrivateFormat.PKCS8,
         serialization.NoEncryption(),
     )
-    return pem, grpc.ssl_server_credentials([(private, pem)])
+    return pem, private

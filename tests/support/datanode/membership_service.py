@@ -1,34 +1,30 @@
-"""A metadata member of one process: the `Membership` service over gRPC, answers set by the test."""
+"""A metadata member of one process: the `Membership` service, with answers set by the test."""
 
 from __future__ import annotations
 
 import queue
+import ssl
 import time
 from collections.abc import Callable, Iterator
-from concurrent import futures
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import Any, NoReturn, Self
+from typing import Any, Self
 
-import grpc
-import msgpack
+from google.protobuf.message_factory import GetMessageClass
 
-from holdfast_kvstore.errors import HoldfastError, NotFound, to_wire
-from holdfast_kvstore.security.secret import (
-    SIGNATURE_HEADER,
-    ReplayCache,
-    Secret,
-    body_digest,
-    verify,
-)
-from holdfast_proto import meta_pb2, meta_pb2_grpc
+from holdfast_kvstore.errors import HoldfastError, NotFound
+from holdfast_kvstore.metadata.frames import SIGNED_NAME, Kind, frame
+from holdfast_kvstore.security.secret import SIGNATURE_HEADER, ReplayCache, Secret, verify
+from holdfast_proto import meta_pb2
+from tests.support.client.fake_members import FramedMember
 
+_METHODS = meta_pb2.DESCRIPTOR.services_by_name["Membership"].methods_by_name
 CLUSTER_ID = bytes(range(16))
 SECRET = Secret(b"0123456789abcdef")
 
 
 @dataclass
-class MembershipService(meta_pb2_grpc.MembershipServicer):
+class MembershipService:
     """Notes every request; `refuse` decides whether one fails, and with what."""
 
     refuse: Callable[[str], HoldfastError | None] = lambda _: None
@@ -45,19 +41,11 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
     views: queue.Queue[meta_pb2.NodeView | None] = field(default_factory=queue.Queue)
     """What the watch sends; None ends the stream."""
     watches: int = 0
-    credentials: grpc.ServerCredentials | None = None
-    """Of TLS; None: plain text."""
+    tls: ssl.SSLContext | None = None
 
     def __enter__(self) -> Self:
-        self._replays = ReplayCache()
-        self._server = grpc.server(futures.ThreadPoolExecutor(max_workers=8))
-        meta_pb2_grpc.add_MembershipServicer_to_server(self, self._server)
-        if self.credentials is None:
-            port = self._server.add_insecure_port("127.0.0.1:0")
-        else:
-            port = self._server.add_secure_port("127.0.0.1:0", self.credentials)
-        self.address = f"127.0.0.1:{port}"
-        self._server.start()
+        self._server = FramedMember(self._answer, self.tls)
+        self.address = self._server.address
         return self
 
     def __exit__(
@@ -67,18 +55,16 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
         trace: TracebackType | None,
     ) -> None:
         self.views.put(None)
-        self._server.stop(grace=None).wait(5)
+        self._server.stop()
 
     def of_kind(self, kind: type[Any]) -> list[Any]:
         """The requests of one type so far."""
         return [request for request in self.requests if isinstance(request, kind)]
 
-    def Join(
-        self, request: meta_pb2.JoinRequest, context: grpc.ServicerContext
-    ) -> meta_pb2.JoinReply:
-        self._admit("Join", request, context)
+    def Join(self, request: meta_pb2.JoinRequest) -> meta_pb2.JoinReply:
+        self._admit("Join", request)
         if request.id in self.removed:
-            _abort(context, NotFound(f"node {request.id} was removed from this cluster"))
+            raise NotFound(f"node {request.id} was removed from this cluster")
         return meta_pb2.JoinReply(
             id=request.id or self.new_id,
             cluster_id=CLUSTER_ID,
@@ -86,10 +72,8 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
             member_addresses=[self.address],
         )
 
-    def Heartbeat(
-        self, request: meta_pb2.HeartbeatRequest, context: grpc.ServicerContext
-    ) -> meta_pb2.HeartbeatReply:
-        self._admit("Heartbeat", request, context)
+    def Heartbeat(self, request: meta_pb2.HeartbeatRequest) -> meta_pb2.HeartbeatReply:
+        self._admit("Heartbeat", request)
         unknown = self.unknown.pop(0) if self.unknown else False
         return meta_pb2.HeartbeatReply(
             epoch=self.newest_epoch,
@@ -98,30 +82,22 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
             has_usage=self.has_usage,
         )
 
-    def Leave(
-        self, request: meta_pb2.LeaveRequest, context: grpc.ServicerContext
-    ) -> meta_pb2.LeaveReply:
-        self._admit("Leave", request, context)
+    def Leave(self, request: meta_pb2.LeaveRequest) -> meta_pb2.LeaveReply:
+        self._admit("Leave", request)
         return meta_pb2.LeaveReply()
 
-    def MovesDone(
-        self, request: meta_pb2.MovesDoneRequest, context: grpc.ServicerContext
-    ) -> meta_pb2.MovesDoneReply:
-        self._admit("MovesDone", request, context)
+    def MovesDone(self, request: meta_pb2.MovesDoneRequest) -> meta_pb2.MovesDoneReply:
+        self._admit("MovesDone", request)
         return meta_pb2.MovesDoneReply(epoch=self.newest_epoch)
 
-    def PeerTicket(
-        self, request: meta_pb2.PeerTicketRequest, context: grpc.ServicerContext
-    ) -> meta_pb2.Ticket:
-        self._admit("PeerTicket", request, context)
+    def PeerTicket(self, request: meta_pb2.PeerTicketRequest) -> meta_pb2.Ticket:
+        self._admit("PeerTicket", request)
         return meta_pb2.Ticket(bytes=b"ticket", lifetime_ms=60_000)
 
-    def WatchNode(
-        self, request: meta_pb2.WatchNodeRequest, context: grpc.ServicerContext
-    ) -> Iterator[meta_pb2.NodeView]:
-        self._admit("WatchNode", request, context)
+    def WatchNode(self, request: meta_pb2.WatchNodeRequest) -> Iterator[meta_pb2.NodeView]:
+        self._admit("WatchNode", request)
         self.watches += 1
-        while context.is_active():
+        while self._server.is_caller_waiting():
             try:
                 view = self.views.get(timeout=0.02)
             except queue.Empty:
@@ -130,25 +106,16 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
                 return
             yield view
 
-    def _admit(self, name: str, request: Any, context: grpc.ServicerContext) -> None:
-        metadata = dict(context.invocation_metadata())
-        verify(
-            SECRET,
-            str(metadata[SIGNATURE_HEADER]),
-            f"/holdfast.v1.Membership/{name}",
-            body_digest(request.SerializeToString(deterministic=True)),
-            now_s=int(time.time()),
-            replays=self._replays,
-        )
+    def _answer(self, name: str, body: bytes) -> Iterator[bytes]:
+        method = _METHODS[name]
+        response = getattr(self, name)(GetMessageClass(method.input_type).FromString(body))
+        if method.server_streaming:
+            yield from (frame(Kind.ITEM, item.SerializeToString()) for item in response)
+        yield frame(Kind.REPLY, b"" if method.server_streaming else response.SerializeToString())
+
+    def _admit(self, name: str, request: Any) -> None:
+        signature = self._server.caller.headers[SIGNATURE_HEADER]
+        verify(SECRET, signature, SIGNED_NAME, b"", int(time.time()), ReplayCache())
         self.requests.append(request)
-        error = self.refuse(name)
-        if error is not None:
-            _abort(context, error)
-
-
-def _abort(context: grpc.ServicerContext, error: HoldfastError) -> NoReturn:
-    code, message, details = to_wire(error)
-    context.set_trailing_metadata(
-        (("holdfast-code", code), ("holdfast-details-bin", msgpack.packb(details)))
-    )
-    context.abort(grpc.StatusCode[error.grpc_status], message)
+        if (error := self.refuse(name)) is not None:
+            raise error

@@ -6,13 +6,13 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import grpc
 import msgpack
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader, Unavailable, from_wire
-from holdfast_kvstore.metadata.channels import drive_reconnect
 from holdfast_kvstore.security.secret import Secret, body_digest, sign
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminStub, MembershipStub, RaftStub, TenancyStub
@@ -61,7 +61,10 @@ class MetadataClient:
                 timeout=timeout_s,
             )
         except grpc.RpcError as error:
-            drive_reconnect(self._channels[address], 0.05)
+            # In grpcio 1.78, a blocking channel works on connecting only while a call waits on it.
+            with suppress(grpc.RpcError, ValueError):  # ValueError: the channel is closed.
+                probe: Any = self._channels[address].unary_unary("/grpc.health.v1.Health/Check")
+                probe(b"", timeout=0.05, wait_for_ready=True)
             raise error_of(error) from error
 
     def call(self, service: str, method: str, request: Any, deadline_s: float = 60) -> Any:
