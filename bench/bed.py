@@ -57,7 +57,7 @@ def bed(
     )
     with (
         holdfast.LocalCluster(layout) as local,
-        local.connect(transport=transport, spin_us=spin_us, lanes=lanes) as cluster,
+        local.connect(transport=transport, spin_us=spin_us, connections_per_node=lanes) as cluster,
     ):
         yield Bed(local, cluster)
 

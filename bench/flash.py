@@ -63,7 +63,7 @@ def measure(pairs: int, sample_bytes: int) -> list[Figure]:
         probe = RawProbe(peer.address)
         layout = holdfast.LocalLayout(arena_mib=ARENA_MIB, flash_mib=file_mib)
         with holdfast.LocalCluster(layout, folder) as local:
-            with local.connect(transport="tcp", lanes=1) as cluster:
+            with local.connect(transport="tcp", connections_per_node=1) as cluster:
                 space = cluster.space("bench-flash", block_bytes=BLOCK_BYTES, create=True)
                 (node,) = Bed(local, cluster).node_pids
                 load_set(space, BLOCK_BYTES, sample_bytes, SEED, _disk_keeps_up(node))
@@ -71,7 +71,7 @@ def measure(pairs: int, sample_bytes: int) -> list[Figure]:
             write(_segment_mib(flash))
             read = _plain(twin, "read", 1, sample_bytes)
             get = _get_pairs(local, lambda: read(0), probe, pairs, sample_bytes)
-            with local.connect(transport="tcp", lanes=1) as cluster:
+            with local.connect(transport="tcp", connections_per_node=1) as cluster:
                 # Its blocks were used: they would be written anew, and count as put.
                 cluster.delete_space("bench-flash")
                 put = _put_figures(Bed(local, cluster), flash, write, probe, pairs, sample_bytes)
@@ -147,7 +147,7 @@ def _get_pairs(
 
     def ours() -> Sample:
         local.restart()
-        with local.connect(transport="tcp", lanes=1) as cluster:
+        with local.connect(transport="tcp", connections_per_node=1) as cluster:
             space = cluster.space("bench-flash")
             blocks_of = places(space, destination)
 

@@ -35,7 +35,7 @@ def run_example(binaries: Path, folder: Path) -> None:
     example = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)[0]
     # No variable may lead to the checkout or to another cluster.
     variables = {"PATH": os.defpath, "HOME": str(folder)}
-    up = (binaries / "holdfast", "up", "--arena-mib", "64")
+    up = (binaries / "holdfast", "up", "--arena", "64")
     with subprocess.Popen(up, cwd=folder, env=variables, stdout=subprocess.PIPE) as cluster:
         assert cluster.stdout is not None
         try:

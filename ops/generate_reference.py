@@ -78,7 +78,7 @@ def _settings(model: type[BaseModel], prefix: str = "") -> Iterator[_Row]:
             continue
         if name not in docstrings:
             raise ValueError(f"{model.__name__}.{name} needs a docstring")
-        key = prefix + getattr(field.validation_alias, "choices", [name])[0]
+        key = prefix + str(field.validation_alias or name)
         cells = {"Setting": f"`{key}`", "Default": _default(field), "Range": _range(field)}
         yield key, cells | {"Meaning": docstrings[name]}
 
@@ -118,12 +118,11 @@ def _metrics(metrics: Iterable[Metric], figures: Mapping[str, str]) -> Iterator[
     for metric in metrics:
         suffix = "_total" if metric.type == "counter" else ""
         labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
-        name = metric.alias or metric.name
+        name = metric.name
         cells = {
             "Metric": f"`{name}{suffix}{labels}`",
             "Type": metric.type,
             "Meaning": metric.help,
-            "Also served as": f"`{metric.name}{suffix}`" if metric.alias else "",
             "Label `figure`": f"`{figures[name]}`" if name in figures else "",
         }
         yield name, cells

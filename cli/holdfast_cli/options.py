@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from holdfast_kvstore.settings.config_file import both_names_given, expand_home
+from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.settings.option_parsers import size, time_option
 from holdfast_kvstore.settings.units import parse_size
 from holdfast_kvstore.text import printable
@@ -34,18 +34,12 @@ class GroupWithGlobalOptions(TyperGroup):
         command: Any = self
         moved: list[str] = []
         rest: list[str] = []
-        spellings: dict[object, str] = {}
         position = 0
         while position < len(args) and args[position] != "--":
             word = args[position]
             name, has_value, _ = word.partition("=")
             own = None if command is self else _option_of(command, name)
             is_global = own is None and name in names
-            option = _option_of(self, name) if is_global else own
-            if option is not None and name.startswith("--") and not ctx.resilient_parsing:
-                first = spellings.setdefault(option, name)
-                if first != name:
-                    ctx.fail(both_names_given(*sorted((first, name), key=option.opts.index)))
             takes_value = is_global or (own is not None and not own.is_flag)
             words = args[position : position + (2 if takes_value and not has_value else 1)]
             if is_global and not has_value and len(words) == 1 and not ctx.resilient_parsing:
@@ -103,12 +97,12 @@ def _show_version(wanted: bool) -> None:
         raise typer.Exit
 
 
-def _option(help_text: str, names: list[str], variables: list[str]) -> object:
+def _option(help_text: str, name: str, variable: str) -> object:
     # Name the environment variable in the text: Typer's own note does not fit in 80 columns.
     return typer.Option(
-        *names,
-        envvar=variables,
-        help=f"{help_text} Variable: {variables[-1]}.",
+        name,
+        envvar=variable,
+        help=f"{help_text} Variable: {variable}.",
         show_default=False,
         show_envvar=False,
         rich_help_panel=CONNECTION_PANEL,
@@ -117,12 +111,12 @@ def _option(help_text: str, names: list[str], variables: list[str]) -> object:
 
 Address = Annotated[
     str | None,
-    _option("Metadata nodes as host:port, comma-separated.", ["--address"], ["HOLDFAST_ADDRESS"]),
+    _option("Metadata nodes as host:port, comma-separated.", "--address", "HOLDFAST_ADDRESS"),
 ]
-Tenant = Annotated[str | None, _option("Tenant to act on.", ["--tenant"], ["HOLDFAST_TENANT"])]
+Tenant = Annotated[str | None, _option("Tenant to act on.", "--tenant", "HOLDFAST_TENANT")]
 Key = Annotated[
     str | None,
-    _option("An API key or access key, as file:PATH or env:NAME.", ["--key"], ["HOLDFAST_KEY"]),
+    _option("An API key or access key, as file:PATH or env:NAME.", "--key", "HOLDFAST_KEY"),
 ]
 AssumedRole = Annotated[
     str | None,
@@ -143,24 +137,24 @@ ClusterSecret = Annotated[
     str | None,
     _option(
         "The cluster secret, for operators, as file:PATH or env:NAME.",
-        ["--secret"],
-        ["HOLDFAST_SECRET"],
+        "--secret",
+        "HOLDFAST_SECRET",
     ),
 ]
 CaCertificate = Annotated[
     str | None,
     _option(
         "PEM certificate of the CA that signed the metadata nodes' certificates; turns on TLS.",
-        ["--ca-cert", "--authority"],
-        ["HOLDFAST_AUTHORITY", "HOLDFAST_CA_CERT"],
+        "--ca-cert",
+        "HOLDFAST_CA_CERT",
     ),
 ]
 ContextPath = Annotated[
     Path | None,
     _option(
         "File with defaults for these options, instead of context.toml in ~/.config/holdfast.",
-        ["--context"],
-        ["HOLDFAST_CONTEXT"],
+        "--context",
+        "HOLDFAST_CONTEXT",
     ),
 ]
 Deadline = Annotated[

@@ -50,7 +50,7 @@ _EXPORTS = {
     "._meta.audit.values": "AuditPage AuditRecord AuditReport AuditRetention AuditSettings "
     "AuditUsage",
     "._meta.gateway_client": "GatewayClient GatewayInfo",
-    "._meta.space_binding": "FaultTolerance Survival",
+    "._meta.space_binding": "FaultTolerance",
     "._meta.tls": "Tls",
     "._meta.web_identity": "WebIdentity",
     "._session": "Transport",
@@ -138,7 +138,7 @@ if TYPE_CHECKING:
         AuditUsage,
     )
     from holdfast._meta.gateway_client import GatewayClient, GatewayInfo
-    from holdfast._meta.space_binding import FaultTolerance, Survival
+    from holdfast._meta.space_binding import FaultTolerance
     from holdfast._meta.tls import Tls
     from holdfast._meta.web_identity import WebIdentity
     from holdfast._session import Transport
@@ -315,7 +315,6 @@ __all__ = [
     "Status",
     "StorageFull",
     "Streams",
-    "Survival",
     "TableProgress",
     "Timeouts",
     "Tls",

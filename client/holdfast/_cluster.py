@@ -377,13 +377,8 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
 
     def stats(self) -> dict[str, int]:
         """Returns this object's counters by name: hits, misses, bytes and so on."""
-        stats = dict(self._live().native.stats())
-        rdma = {
-            name.replace("remote_", "rdma_"): value
-            for name, value in stats.items()
-            if name.startswith("remote_")
-        }
-        return stats | rdma
+        stats = self._live().native.stats()
+        return {name.replace("remote_", "rdma_"): value for name, value in stats.items()}
 
     def node_errors(self) -> dict[int, str]:
         """Returns the most recent error of each data node that has had one, by node id.

@@ -20,7 +20,6 @@ from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.addresses import split_addresses
-from holdfast_kvstore.settings.config_file import both_names_given
 
 _TRANSPORTS = ("auto", "tcp", "shm", "rdma")
 
@@ -37,7 +36,6 @@ def connect(
     tls: Tls | None = None,
     timeouts: Timeouts | None = None,
     limits: Limits | None = None,
-    lanes: int | None = None,
     protocol: str = "native",
     gateway_token: Callable[[], str] | None = None,
     role: str | None = None,
@@ -64,7 +62,6 @@ def connect(
             default comes from HOLDFAST_CA_CERT or the context file.
         timeouts: The default deadlines of calls.
         limits: Bounds on calls and bytes in flight.
-        lanes: The name of `connections_per_node` in earlier releases.
         protocol: The protocol name in audit records. A gateway sets it to the protocol it serves.
         gateway_token: Returns a gateway token. It makes the audit log trust `on_behalf_of`.
         role: Instead of a key: a role as `TENANT/NAME` or as an ARN. The default is HOLDFAST_ROLE.
@@ -77,6 +74,8 @@ def connect(
         ConfigInvalid: A file cannot be read, or no address, tenant or key is configured.
     """
     _check_transport(transport, spin_us, rdma_device, gpu)
+    if connections_per_node is not None:
+        check_integer("connections_per_node", connections_per_node, 1, 16)
     _check_types(tls=(tls, Tls), timeouts=(timeouts, Timeouts), limits=(limits, Limits))
     addresses, tls = _destination(address, tls)
     tenant, key, identity = _caller(tenant, key, role, token_file)
@@ -87,7 +86,7 @@ def connect(
         timeouts=timeouts or Timeouts(),
         limits=limits or Limits(),
         transport=transport,
-        connections_per_node=_connection_count(connections_per_node, lanes),
+        connections_per_node=connections_per_node or 2,
         spin_us=spin_us,
         rdma_device=rdma_device,
         gpu=gpu,
@@ -150,16 +149,6 @@ def _check_types(**arguments: tuple[object, type]) -> None:
             raise InvalidArgument(
                 f"{what} is a {type(value).__name__}, it must be a holdfast.{kind.__name__}"
             )
-
-
-def _connection_count(count: int | None, lanes: int | None) -> int:
-    if count is not None and lanes is not None:
-        raise InvalidArgument(both_names_given("connections_per_node", "lanes"))
-    name, count = ("connections_per_node", count) if lanes is None else ("lanes", lanes)
-    if count is None:
-        return 2
-    check_integer(name, count, 1, 16)
-    return count
 
 
 def _texts(address: str | Sequence[str]) -> str | tuple[str, ...]:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, fields
 from pathlib import Path
 
 from holdfast.errors import ConfigInvalid
-from holdfast_kvstore.settings.config_file import (
-    both_names_given,
-    expand_home,
-    read_toml,
-    resolve_moved_path,
-)
+from holdfast_kvstore.settings.config_file import expand_home, read_toml, resolve_path
+
+_VARIABLES = {
+    "address": "HOLDFAST_ADDRESS",
+    "tenant": "HOLDFAST_TENANT",
+    "key": "HOLDFAST_KEY",
+    "secret": "HOLDFAST_SECRET",
+    "ca_file": "HOLDFAST_CA_CERT",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,13 +31,8 @@ class Context:
     """A reference to the tenant's API key: "file:PATH" or "env:NAME"."""
     secret: str = ""
     """A reference to the cluster secret: "file:PATH" or "env:NAME"."""
-    authority: str = ""
-    """The name of `ca_file` in earlier releases."""
-
-    @property
-    def ca_file(self) -> str:
-        """The PEM certificate of the CA that signed the metadata nodes' certificates."""
-        return self.authority
+    ca_file: str = ""
+    """The PEM certificate of the CA that signed the metadata nodes' certificates."""
 
     @staticmethod
     def default_path() -> Path:
@@ -63,24 +61,18 @@ class Context:
             raise ConfigInvalid(
                 f"context file {path} can be read by others: run `chmod 600 {path}`"
             )
-        known = {field.name for field in fields(cls)} | {"ca_file"}
+        if authority := values.pop("authority", ""):  # `holdfast up` wrote this name until 0.4.0.
+            values.setdefault("ca_file", authority)
+        known = {field.name for field in fields(cls)}
         for name, value in values.items():
             if name not in known or not isinstance(value, str):
                 raise ConfigInvalid(
                     f"context file {path}: {name} is not one of {', '.join(sorted(known))} as text"
                 )
-        if "ca_file" in values:
-            if values.get("authority"):  # Earlier releases of `holdfast up` write an empty one.
-                raise ConfigInvalid(
-                    f"context file {path}: {both_names_given('ca_file', 'authority')}"
-                )
-            values["authority"] = values.pop("ca_file")
-        # Earlier releases resolved these relative paths against the working directory.
-        for name, scheme in (("key", "file:"), ("secret", "file:"), ("authority", "")):
+        for name, scheme in (("key", "file:"), ("secret", "file:"), ("ca_file", "")):
             text = values.get(name, "")
             if text.startswith(scheme) and text != scheme:
-                found = resolve_moved_path(path, name, text.removeprefix(scheme), Path())
-                values[name] = f"{scheme}{found}"
+                values[name] = f"{scheme}{resolve_path(path, text.removeprefix(scheme))}"
         return cls(**values)
 
     @classmethod
@@ -92,11 +84,9 @@ class Context:
         named = os.environ.get("HOLDFAST_CONTEXT")
         path = expand_home(named) if named else cls.default_path()
         stored = cls.load(path, required=bool(named))
-        stored = replace(stored, authority=os.environ.get("HOLDFAST_CA_CERT") or stored.authority)
         return cls(
             **{
-                field.name: os.environ.get(f"HOLDFAST_{field.name.upper()}")
-                or getattr(stored, field.name)
-                for field in fields(cls)
+                name: os.environ.get(variable) or getattr(stored, name)
+                for name, variable in _VARIABLES.items()
             }
         )

@@ -7,14 +7,7 @@ import os
 from pathlib import Path
 from typing import Annotated, Literal
 
-from pydantic import (
-    AfterValidator,
-    AliasChoices,
-    ConfigDict,
-    Field,
-    ValidationError,
-    model_validator,
-)
+from pydantic import AfterValidator, ConfigDict, Field, ValidationError, model_validator
 
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.policies import LIMITS
@@ -155,20 +148,10 @@ class WorkersConfig(_Section):
     rebuild_interval_s: int = Field(default=600, ge=1, le=366 * 86_400)
     """Time between scans for lost chunks. A map change or a stall of the node starts one
     earlier."""
-    leftover_after_s: int = Field(
-        default=600,
-        ge=0,
-        le=10_800,
-        validation_alias=AliasChoices("orphan_gc_after_s", "leftover_after_s"),
-    )
+    orphan_gc_after_s: int = Field(default=600, ge=0, le=10_800)
     """Age at which the chunks of a cache block are deleted if too few remain to read it. Flash can
     record ages of up to four hours."""
-    torn_after_s: int = Field(
-        default=7 * 86_400,
-        ge=3_600,
-        le=366 * 86_400,
-        validation_alias=AliasChoices("durable_orphan_gc_after_s", "torn_after_s"),
-    )
+    durable_orphan_gc_after_s: int = Field(default=7 * 86_400, ge=3_600, le=366 * 86_400)
     """How long a durable block must stay unrecoverable before its remaining chunks are deleted.
     Allow enough time to reattach missing disks."""
     release_after_ms: int = Field(default=3_000, ge=0, le=600_000)
@@ -256,9 +239,7 @@ class DataNodeConfig(_Section):
     """Directory for the node's identity, lock and ready file. It holds no block data."""
     members: Annotated[tuple[PeerAddress, ...], Field(min_length=1, max_length=16, strict=False)]
     """Metadata nodes as `host:port`. One that responds is enough; the others are discovered."""
-    members_authority: Path | None = Field(
-        default=None, validation_alias=AliasChoices("members_ca_file", "members_authority")
-    )
+    members_ca_file: Path | None = None
     """PEM certificate of the CA that signed the metadata nodes' certificates. Needed for metadata
     nodes on other machines."""
     secret: str
@@ -331,7 +312,7 @@ class DataNodeConfig(_Section):
 
     @property
     def nodes_ca_file(self) -> Path | None:
-        return (self.tls.ca_file if self.tls else None) or self.members_authority
+        return (self.tls.ca_file if self.tls else None) or self.members_ca_file
 
     @property
     def offers_rdma(self) -> bool:
@@ -385,7 +366,7 @@ class DataNodeConfig(_Section):
         if self.insecure_network:
             return
         for member in self.members:
-            if self.members_authority is None and not is_loopback(split_address(member)[0]):
+            if self.members_ca_file is None and not is_loopback(split_address(member)[0]):
                 raise ValueError(
                     f"member {member!r} is on another machine: set members_ca_file to the "
                     "cluster's CA certificate, or set insecure_network = true if that network is "
@@ -421,14 +402,13 @@ def load_config(path: Path) -> DataNodeConfig:
     """
     values = read_toml(path)
     folder = path.resolve().parent
-    for field, marker in (
-        ("data_directory", "identity.json"),
-        ("unix_path", ""),
-        ("members_ca_file", ""),
-        ("members_authority", ""),
-    ):
+    if isinstance(text := values.get("data_directory"), str):
+        values["data_directory"] = resolve_moved_path(
+            path, "data_directory", text, folder, "identity.json"
+        )
+    for field in ("unix_path", "members_ca_file"):
         if isinstance(values.get(field), str):
-            values[field] = resolve_moved_path(path, field, values[field], folder, marker)
+            values[field] = resolve_path(path, values[field])
     if isinstance(values.get("secret"), str):
         values["secret"] = reference_beside(path, values["secret"])
     metrics = values.get("metrics")

@@ -103,7 +103,7 @@ class DataNode:
             except Unavailable as error:
                 if is_unknown_issuer(error.message):
                     raise ConfigInvalid(
-                        f"members_ca_file {self._config.members_authority} is not the CA that "
+                        f"members_ca_file {self._config.members_ca_file} is not the CA that "
                         f"signed the metadata nodes' certificates: {error.message}"
                     ) from None
                 if not self._ending.is_set():
@@ -124,7 +124,7 @@ class DataNode:
             # systemd would mark the node up and down again.
             with ExitStack() as taken:
                 reserve_address(taken, config.metrics.listen)
-        secret, ca_path = load_secret(config.secret), config.members_authority
+        secret, ca_path = load_secret(config.secret), config.members_ca_file
         authority = None if ca_path is None else read_certificates(ca_path, "members_ca_file")
         self._tls = NodeTls(config)
         with taking_long():

@@ -113,7 +113,7 @@ METRICS = (
     Metric("flash_tombstones", "gauge", "Tombstones of durable blocks on flash"),
     Metric("flash_index_bytes", "gauge", "Memory used by the flash index"),
     Metric("flash_failed", "gauge", "1 if flash has failed and is no longer written"),
-    Metric("flash_silent", "gauge", "1 while flash is unresponsive", alias="flash_unresponsive"),
+    Metric("flash_unresponsive", "gauge", "1 while flash is unresponsive"),
     Metric("flash_write_queue", "gauge", "Blocks in the write-back queue"),
     Metric("flash_write_queue_bytes", "gauge", "Memory held until it is written to flash"),
     Metric("flash_reads_waiting", "gauge", "Flash reads in progress"),
@@ -128,9 +128,7 @@ METRICS = (
     Metric("flash_read_errors", "counter", "Failed flash reads"),
     Metric("flash_write_errors", "counter", "Failed flash writes"),
     Metric("flash_sync_errors", "counter", "Failed flash syncs"),
-    Metric(
-        "flash_silences", "counter", "Times that flash became unresponsive", alias="flash_stalls"
-    ),
+    Metric("flash_stalls", "counter", "Times that flash became unresponsive"),
     # Connections
     Metric("connections", "gauge", "Open connections"),
     Metric("connections_max", "gauge", "Limit on connections: serving.connections_max in effect"),
@@ -139,23 +137,18 @@ METRICS = (
     Metric("connections_accepted", "counter", "Connections accepted"),
     Metric("connections_refused", "counter", "Connections refused at the connection limit"),
     Metric(
-        "strangers_dropped",
-        "counter",
-        "Connections dropped because too many awaited a handshake",
-        alias="handshakes_dropped",
+        "handshakes_dropped", "counter", "Connections dropped because too many awaited a handshake"
     ),
     Metric("hellos_refused", "counter", "Handshakes refused"),
     Metric(
-        "readers_cut",
+        "slow_readers_disconnected",
         "counter",
         "Connections closed because the peer read responses too slowly",
-        alias="slow_readers_disconnected",
     ),
     Metric(
-        "writers_cut",
+        "slow_writers_disconnected",
         "counter",
         "Connections closed because the peer sent payload too slowly",
-        alias="slow_writers_disconnected",
     ),
     Metric("idle_closed", "counter", "Connections closed because they were idle"),
     Metric("protocol_errors", "counter", "Connections closed because of a protocol error"),
@@ -164,24 +157,12 @@ METRICS = (
     Metric("bytes_sent", "counter", "Bytes written to sockets"),
     Metric("bytes_copied", "counter", "Bytes copied from clients' shared memory"),
     # RDMA
-    Metric("remote_opened", "counter", "RDMA queue pairs opened", alias="rdma_opened"),
-    Metric("remote_failures", "counter", "RDMA queue pairs that failed", alias="rdma_failures"),
-    Metric(
-        "remote_work_requests", "counter", "RDMA work requests posted", alias="rdma_work_requests"
-    ),
-    Metric("remote_wakes", "counter", "Wakeups by RDMA completion events", alias="rdma_wakes"),
-    Metric(
-        "remote_bytes_written",
-        "counter",
-        "Bytes written to clients' memory by RDMA",
-        alias="rdma_bytes_written",
-    ),
-    Metric(
-        "remote_bytes_read",
-        "counter",
-        "Bytes read from clients' memory by RDMA",
-        alias="rdma_bytes_read",
-    ),
+    Metric("rdma_opened", "counter", "RDMA queue pairs opened"),
+    Metric("rdma_failures", "counter", "RDMA queue pairs that failed"),
+    Metric("rdma_work_requests", "counter", "RDMA work requests posted"),
+    Metric("rdma_wakes", "counter", "Wakeups by RDMA completion events"),
+    Metric("rdma_bytes_written", "counter", "Bytes written to clients' memory by RDMA"),
+    Metric("rdma_bytes_read", "counter", "Bytes read from clients' memory by RDMA"),
     # Requests
     *(Metric(f"requests_{kind}", "counter", f"Requests of the type {kind}") for kind in _REQUESTS),
     Metric(
@@ -192,10 +173,7 @@ METRICS = (
     ),
     Metric("requests_expired", "counter", "Requests whose deadline passed before the response"),
     Metric(
-        "requests_cut_short",
-        "counter",
-        "Requests that got a partial response because flash was slow",
-        alias="requests_partial",
+        "requests_partial", "counter", "Requests that got a partial response because flash was slow"
     ),
     Metric("requests_denied", "counter", "Requests denied for lack of permission"),
     Metric("access_denied", "counter", "Refused handshakes and requests sent to the audit log"),
@@ -232,7 +210,20 @@ METRICS = (
     ),
     *WORKER_METRICS.values(),
 )
-"""Every metric of a data node. A statistic of the native node is served under its own name."""
+"""Every metric of a data node."""
+_METRIC_OF_STATISTIC = {
+    "flash_silences": "flash_stalls",
+    "flash_silent": "flash_unresponsive",
+    "readers_cut": "slow_readers_disconnected",
+    "requests_cut_short": "requests_partial",
+    "strangers_dropped": "handshakes_dropped",
+    "writers_cut": "slow_writers_disconnected",
+}
+
+
+def metric_name(statistic: str) -> str:
+    """Returns the name under which a statistic of the native node is served."""
+    return _METRIC_OF_STATISTIC.get(statistic, statistic.replace("remote_", "rdma_"))
 
 
 class DataNodeCollector(Collector):
@@ -251,7 +242,7 @@ class DataNodeCollector(Collector):
         self._membership = membership
 
     def collect(self) -> Iterable[Family]:
-        stats = self._stats()
+        stats = {metric_name(name): value for name, value in self._stats().items()}
         values = {**stats, **self._membership(), **_worker_values(self._workers())}
         values["tenant_used_bytes"] = {
             (str(tenant),): used_bytes for tenant, used_bytes in stats["tenants"].items()

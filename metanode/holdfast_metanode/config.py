@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, AliasChoices, Field, ValidationError, model_validator
+from pydantic import AfterValidator, Field, ValidationError, model_validator
 
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.policies import LIMITS, TIMES
@@ -232,7 +232,7 @@ class TlsSection(ConfigSection):
     """With `[tls]`: this node's PEM certificate. Its names must cover `advertise`."""
     key: Path
     """With `[tls]`: the certificate's PEM private key."""
-    authority: Path = Field(validation_alias=AliasChoices("ca_file", "authority"))
+    authority: Path = Field(validation_alias="ca_file")
     """With `[tls]`: PEM certificate of the CA that signed all members' certificates."""
 
 
@@ -368,7 +368,6 @@ def load_config(path: Path) -> MetanodeConfig:
         ("tls", "certificate", ""),
         ("tls", "key", ""),
         ("tls", "ca_file", ""),
-        ("tls", "authority", ""),
     ):
         if (text := _text_of(values, section, field)) is not None:
             name = f"{section}.{field}"

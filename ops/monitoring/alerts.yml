@@ -59,7 +59,7 @@ groups:
         annotations:
           summary: "The flash of {{ $labels.instance }} has failed"
       - alert: HoldfastFlashSilent
-        expr: holdfast_datanode_flash_silent > 0
+        expr: holdfast_datanode_flash_unresponsive > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -110,7 +110,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} still lacks {{ $value }} chunks, and they do not become fewer"
       - alert: HoldfastRdmaFails
-        expr: increase(holdfast_datanode_remote_failures_total[10m]) > 10
+        expr: increase(holdfast_datanode_rdma_failures_total[10m]) > 10
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -66,7 +66,7 @@ class ClusterAccess:
                 tenant=self.tenant,
                 key=self.key,
                 transport=transport,
-                lanes=lanes,
+                connections_per_node=lanes,
                 rdma_device=rdma_device,
                 gpu=gpu,
                 tls=holdfast.Tls(Path(authority.name)),
@@ -85,9 +85,9 @@ class ClusterAccess:
                 "address": self.address,
                 "tenant": self.tenant,
                 "key": f"file:{key}",
-                "authority": authority,
+                "ca_file": authority,
                 "transport": "rdma",
-                "lanes": 1,
+                "connections_per_node": 1,
                 "load_deadline_ms": int(PATIENT.get_s * 1000),
                 "save_deadline_ms": int(PATIENT.put_s * 1000),
             }
@@ -227,7 +227,7 @@ def _member(files: Path, address: str) -> Mapping[str, object]:
         "tls": {
             "certificate": str(files / "tls.pem"),
             "key": str(files / "tls.key"),
-            "authority": str(files / "tls.pem"),
+            "ca_file": str(files / "tls.pem"),
         },
     }
 
@@ -239,7 +239,7 @@ def _data_node(
     return {
         "data_directory": str(files / name),
         "members": [member],
-        "members_authority": str(files / "tls.pem"),
+        "members_ca_file": str(files / "tls.pem"),
         "secret": f"file:{files / 'secret'}",
         "listen": f"{'0.0.0.0' if rails else address}:{port}",
         "advertise": f"{address}:{port}",

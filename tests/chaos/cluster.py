@@ -172,7 +172,7 @@ class ChaosCluster:
                 "cluster": {"secret": self._secret, "initial_members": members, "groups": 128},
                 "nodes": {"down_after_ms": DOWN_AFTER_S * 1000, "out_after_ms": OUT_AFTER_S * 1000},
                 "volumes": {"gc_grace_s": GC_GRACE_S},
-                "tls": {**self._key_pair, "authority": str(self._certificate)},
+                "tls": {**self._key_pair, "ca_file": str(self._certificate)},
                 **self._at_rest,
             }
         )
@@ -183,7 +183,7 @@ class ChaosCluster:
             {
                 "data_directory": "state",
                 "members": self._members,
-                "members_authority": str(self._certificate),
+                "members_ca_file": str(self._certificate),
                 "secret": self._secret,
                 "listen": self._addresses[host],
                 "unix_path": "socket",

@@ -30,7 +30,7 @@ def wide(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """No cluster of this machine's user is known, and no line is broken."""
     monkeypatch.setenv("COLUMNS", "200")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    for name in ("ADDRESS", "TENANT", "KEY", "SECRET", "AUTHORITY", "CONTEXT"):
+    for name in ("ADDRESS", "TENANT", "KEY", "SECRET", "CA_CERT", "CONTEXT"):
         monkeypatch.delenv(f"HOLDFAST_{name}", raising=False)
 
 

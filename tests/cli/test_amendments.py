@@ -29,14 +29,14 @@ def run(local: holdfast.LocalCluster) -> Run:
 
 
 def test_a_tenants_limit_is_changed(run: Run) -> None:
-    run("tenant", "create", "cli-limited", "--limit-mib", "32")
-    said = run("tenant", "limit", "cli-limited", "64")
+    run("tenant", "create", "cli-limited", "--quota", "32")
+    said = run("tenant", "quota", "cli-limited", "64")
     assert "quota of tenant cli-limited on each data node: 64.0 MiB" in said
     assert "\t64.0 MiB\t" in run("tenant", "list")
     assert "data node: unlimited" in run("tenant", "quota", "cli-limited", "0")
     run("tenant", "delete", "cli-limited", "--yes")
     with pytest.raises(holdfast.NotFound, match="cli-limited"):
-        run("tenant", "limit", "cli-limited", "64")
+        run("tenant", "quota", "cli-limited", "64")
 
 
 def test_the_signing_key_is_rotated_with_a_pause(run: Run, local: holdfast.LocalCluster) -> None:

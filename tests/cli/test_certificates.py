@@ -54,7 +54,7 @@ def member(life):
 def finding_of(folder: Path, port: int, authority: bytes) -> tuple[str, str]:
     """What is found of the member at `port`: (level, words)."""
     (folder / "authority.pem").write_bytes(authority)
-    reach = ("--address", f"127.0.0.1:{port}", "--authority", str(folder / "authority.pem"))
+    reach = ("--address", f"127.0.0.1:{port}", "--ca-cert", str(folder / "authority.pem"))
     environment = {"XDG_CONFIG_HOME": str(folder), "HOLDFAST_SECRET": ""}
     done = CliRunner().invoke(app, [*reach, "doctor", "--json"], env=environment)
     found = {one["subject"]: one for one in json.loads(done.stdout)}[f"member 127.0.0.1:{port}"]

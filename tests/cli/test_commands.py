@@ -50,7 +50,7 @@ def test_status_for_people_and_programs(run: Run) -> None:
 
 def test_the_life_of_a_tenant(run: Run, tmp_path: Path) -> None:
     key_file = tmp_path / "team.key"
-    run("tenant", "create", "cli-team", "--limit-mib", "32", "--key-file", str(key_file))
+    run("tenant", "create", "cli-team", "--quota", "32", "--key-file", str(key_file))
     assert key_file.stat().st_mode & 0o077 == 0
     run("tenant", "create", "cli-team", expect=ExitCode.FAILED)
     assert "cli-team" in run("tenant", "list").stdout
@@ -61,7 +61,7 @@ def test_the_life_of_a_tenant(run: Run, tmp_path: Path) -> None:
     run("tenant", "rotate-key", "cli-team", "--revoke-old")
     run(*as_team, "space", "list", expect=ExitCode.REFUSED)
     key_file.write_text(new_key)
-    run(*as_team, "space", "create", "cli-last", "--block-bytes", "4096")
+    run(*as_team, "space", "create", "cli-last", "--block-size", "4096")
     refused = run("tenant", "delete", "cli-team", "--yes", expect=ExitCode.FAILED)
     assert "still has 1 spaces: delete them first" in refused.stderr
     run(*as_team, "space", "delete", "cli-last", "--yes")
@@ -91,12 +91,12 @@ def test_no_key_is_made_that_has_no_place_to_go(run: Run, tmp_path: Path) -> Non
 
 
 def test_the_life_of_a_space(run: Run) -> None:
-    run("space", "create", "cli-space", "--block-bytes", "4096", "--redundancy", "mirror:2")
-    run("space", "create", "cli-space", "--block-bytes", "8192", expect=ExitCode.FAILED)
+    run("space", "create", "cli-space", "--block-size", "4096", "--redundancy", "mirror:2")
+    run("space", "create", "cli-space", "--block-size", "8192", expect=ExitCode.FAILED)
     assert "cli-space" in run("space", "list").stdout
     assert "mirror:2" in run("space", "describe", "cli-space").stdout
     long = "facts of a model " * 20
-    run("space", "create", "cli-long", "--block-bytes", "4096", "--fingerprint", long)
+    run("space", "create", "cli-long", "--block-size", "4096", "--fingerprint", long)
     assert long not in run("space", "list").stdout
     assert long.strip() in run("space", "describe", "cli-long").stdout
     listed = {one["name"]: one for one in json.loads(run("space", "list", "--json").stdout)}
@@ -108,14 +108,14 @@ def test_the_life_of_a_space(run: Run) -> None:
 
 
 def test_durable_spaces_are_refused_without_flash(run: Run) -> None:
-    refused = run("space", "create", "cli-kept", "--block-bytes", "65536", "--redundancy",
+    refused = run("space", "create", "cli-kept", "--block-size", "65536", "--redundancy",
                   "mirror:2", "--storage-class", "durable", expect=ExitCode.FAILED)  # fmt: skip
     assert "need 2 data nodes with flash for them, 0 of the 3" in refused.stderr
     run("space", "describe", "cli-kept", expect=ExitCode.NOT_FOUND)
 
 
 def test_a_space_of_shards_says_what_it_survives_less(run: Run) -> None:
-    block = ("--block-bytes", "65536")
+    block = ("--block-size", "65536")
     made = run("space", "create", "cli-shards", *block, "--redundancy", "ec:2+1").stdout
     assert "survives" not in made
     refused = run(
@@ -145,7 +145,7 @@ def test_a_file_goes_in_and_comes_out(run: Run, tmp_path: Path) -> None:
     content = os.urandom(300_000)
     source, copy = tmp_path / "source", tmp_path / "copy"
     source.write_bytes(content)
-    run("kv", "put", "cli-kv", "file", str(source), "--block-bytes", "4096")
+    run("kv", "put", "cli-kv", "file", str(source), "--block-size", "4096")
     run("kv", "get", "cli-kv", "file", "-o", str(copy))
     assert copy.read_bytes() == content
     blocks = -(-300_000 // (4096 - HEAD_BYTES))
@@ -158,14 +158,14 @@ def test_a_file_goes_in_and_comes_out(run: Run, tmp_path: Path) -> None:
 
 def test_a_file_name_that_is_not_utf_8_is_refused_in_words(run: Run) -> None:
     latin = os.fsdecode("café".encode("latin-1"))
-    run("space", "create", "cli-names", "--block-bytes", "4096")
+    run("space", "create", "cli-names", "--block-size", "4096")
     for command in ("put", "get", "match", "stat", "delete"):
         done = run("kv", command, "cli-names", latin, expect=ExitCode.USAGE)
         assert "name of a file 'caf\\udce9' contains a surrogate code point" in done.stderr
 
 
 def test_standard_input_and_output(run: Run) -> None:
-    run("kv", "put", "cli-pipes", "text", "--block-bytes", "64", stdin="a few words\n" * 20)
+    run("kv", "put", "cli-pipes", "text", "--block-size", "64", stdin="a few words\n" * 20)
     assert run("kv", "get", "cli-pipes", "text").stdout == "a few words\n" * 20
     run("kv", "put", "cli-pipes", "empty", stdin="")
     assert run("kv", "get", "cli-pipes", "empty").stdout == ""
@@ -177,7 +177,7 @@ def test_two_files_of_one_name_are_never_mixed(
     old, new, copy = tmp_path / "old", tmp_path / "new", tmp_path / "copy"
     old.write_bytes(os.urandom(30_000))
     new.write_bytes(os.urandom(30_000))
-    run("kv", "put", "cli-mix", "file", str(old), "--block-bytes", "4096")
+    run("kv", "put", "cli-mix", "file", str(old), "--block-size", "4096")
     assert "0 stored" in run("kv", "put", "cli-mix", "file", str(old)).stderr
     done = run("kv", "put", "cli-mix", "file", str(new), expect=ExitCode.FAILED)
     assert "holds another file" in done.stderr and "kv delete" in done.stderr
@@ -201,7 +201,7 @@ def test_two_files_of_one_name_are_never_mixed(
 
 
 def test_a_quick_measurement(run: Run) -> None:
-    done = run("bench", "kv", "--block-kib", "64", "--mib", "8", "--seconds", "0.2")
+    done = run("bench", "kv", "--block-kib", "64", "--size", "8", "--duration", "0.2")
     rows = [line.split("\t") for line in done.stdout.splitlines()]
     assert [row[0] for row in rows] == ["call", "put", "get", "exists"]
     assert all(row[5] == "100.0 %" for row in rows[1:])
@@ -239,7 +239,7 @@ def test_mistakes_with_files_are_said_in_one_line(run: Run, tmp_path: Path) -> N
         done = run(*arguments, expect=expect)
         assert done.stderr.startswith("error:") and len(done.stderr.splitlines()) == 1, done
 
-    run("kv", "put", "cli-files", "there", "--block-bytes", "64", stdin="a few words")
+    run("kv", "put", "cli-files", "there", "--block-size", "64", stdin="a few words")
     refused(ExitCode.NOT_FOUND, "kv", "put", "cli-files", "x", str(tmp_path / "no"))
     refused(ExitCode.USAGE, "kv", "put", "cli-files", "x", str(tmp_path))
     lost = str(tmp_path / "no" / "copy")
@@ -254,7 +254,7 @@ def test_mistakes_with_files_are_said_in_one_line(run: Run, tmp_path: Path) -> N
 
 
 def test_a_file_that_is_not_served_leaves_the_old_copy_alone(run: Run, tmp_path: Path) -> None:
-    run("kv", "put", "cli-whole", "there", "--block-bytes", "64", stdin="new words")
+    run("kv", "put", "cli-whole", "there", "--block-size", "64", stdin="new words")
     copy = tmp_path / "copy"
     copy.write_text("old words")
     copy.chmod(0o640)
@@ -310,7 +310,7 @@ def test_a_drained_node_is_empty_and_can_be_removed(tmp_path: Path) -> None:
         run = runner(own, tmp_path / "context.toml")
         content = os.urandom(1 << 20)
         (tmp_path / "file").write_bytes(content)
-        run("kv", "put", "drained", "file", str(tmp_path / "file"), "--block-bytes", "8192")
+        run("kv", "put", "drained", "file", str(tmp_path / "file"), "--block-size", "8192")
         node = json.loads(run("status", "--json").stdout)["nodes"][0]["id"]
         run("node", "remove", str(node), expect=ExitCode.FAILED)
         run("node", "drain", str(node))
@@ -329,7 +329,7 @@ def test_a_dead_node_is_told_from_one_that_is_drained(tmp_path: Path) -> None:
     with holdfast.local(data_nodes=2, arena_mib=32) as own:
         run = runner(own, tmp_path / "context.toml")
         (tmp_path / "file").write_bytes(os.urandom(1 << 20))
-        run("kv", "put", "dead", "file", str(tmp_path / "file"), "--block-bytes", "8192")
+        run("kv", "put", "dead", "file", str(tmp_path / "file"), "--block-size", "8192")
 
         def nodes() -> list[dict[str, Any]]:
             return list(as_values(own.admin.status())["nodes"])
@@ -378,7 +378,7 @@ def test_a_context_file_that_was_named_must_exist(run: Run, tmp_path: Path) -> N
 def test_what_is_missing_is_named_with_what_to_do(run: Run) -> None:
     absent = run("kv", "put", "cli-none", "words", stdin="words", expect=ExitCode.NOT_FOUND)
     assert "--block-size" in absent.stderr
-    run("kv", "put", "cli-some", "words", "--block-bytes", "64", stdin="words")
+    run("kv", "put", "cli-some", "words", "--block-size", "64", stdin="words")
     nothing = run("kv", "get", "cli-some", "nope", expect=ExitCode.NOT_FOUND)
     assert "nothing is stored under 'nope'" in nothing.stderr
     alone = run("member", "remove", "1", expect=ExitCode.FAILED).stderr
@@ -387,6 +387,6 @@ def test_what_is_missing_is_named_with_what_to_do(run: Run) -> None:
 
 @pytest.mark.slow
 def test_a_benchmark_whose_set_does_not_fit_says_so(run: Run) -> None:
-    some = ("bench", "kv", "--seconds", "0.1", "--block-kib", "1024")
-    assert "does not fit" in run(*some, "--mib", "768").stderr
-    assert "does not fit" not in run(*some, "--mib", "32").stderr
+    some = ("bench", "kv", "--duration", "0.1", "--block-kib", "1024")
+    assert "does not fit" in run(*some, "--size", "768").stderr
+    assert "does not fit" not in run(*some, "--size", "32").stderr

@@ -85,7 +85,7 @@ def test_sizes_and_durations_take_units(run: Run) -> None:
     run("tenant", "quota", "units", "1TiB")
     assert tenant(run, "units")["limit_bytes"] == 1 << 40
     run("tenant", "delete", "units", "--yes")
-    run("space", "create", "units", "--block-bytes", "2MiB", "--ttl", "1h30m")
+    run("space", "create", "units", "--block-size", "2MiB", "--ttl", "1h30m")
     space = values(run, "space", "describe", "units")
     assert (space["block_bytes"], space["ttl_s"]) == (2 << 20, 5400)
     run("space", "delete", "units", "--yes")

@@ -65,7 +65,7 @@ def test_paragraphs_break_where_the_terminal_ends(monkeypatch: pytest.MonkeyPatc
 def test_arenas_larger_than_memory_are_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_layout, "room_for_memory", lambda: 1000 << 20)
     check_arenas(holdfast.LocalLayout(data_nodes=2, arena_mib=496))
-    with pytest.raises(holdfast.InvalidArgument, match=r"1000 MiB are.*--arena-mib 496 or less"):
+    with pytest.raises(holdfast.InvalidArgument, match=r"1000 MiB are.*--arena 496 or less"):
         check_arenas(holdfast.LocalLayout(data_nodes=2, arena_mib=512))
 
 
@@ -91,4 +91,4 @@ def test_flash_of_another_size_or_left_out_is_told(
     layout = holdfast.LocalLayout(data_nodes=1, arena_mib=64, flash_mib=flash_mib)
     said = list(changes_of(layout, tmp_path))
     assert len(said) == (told is not None)
-    assert all("--flash-mib 64" in line and str(told) in line for line in said)
+    assert all("--flash 64" in line and str(told) in line for line in said)

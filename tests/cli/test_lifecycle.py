@@ -51,7 +51,7 @@ class CommandLine:
     @contextmanager
     def up(self) -> Iterator[subprocess.Popen[bytes]]:
         """A cluster of two data nodes, ready; it must still run at the end."""
-        command = ("up", "--arena-mib", "32", "-n", "2", "--data", str(self.data))
+        command = ("up", "--arena", "32", "-n", "2", "--data", str(self.data))
         with (
             self._log.open("wb") as log,
             subprocess.Popen(
@@ -82,7 +82,7 @@ class CommandLine:
 def test_a_restart_keeps_the_metadata_and_replaces_a_removed_node(tmp_path: Path) -> None:
     line = CommandLine(tmp_path)
     with line.up():
-        line.run("space", "create", "kept", "--block-bytes", "4096")
+        line.run("space", "create", "kept", "--block-size", "4096")
         cluster_id = json.loads(line.run("status", "--json"))["cluster_id"]
         line.run("node", "drain", "1")
         line.run("node", "remove", "1")

@@ -63,7 +63,7 @@ class Machine:
     def up(self, *options: str, until: str = READY) -> Iterator[Up]:
         """A cluster of one data node that has said `until`."""
         log = self._folder / f"up-{len(list(self._folder.glob('up-*')))}.log"
-        command = [sys.executable, "-m", "holdfast", "up", "--arena-mib", "16", *options]
+        command = [sys.executable, "-m", "holdfast", "up", "--arena", "16", *options]
         command += [] if "--data" in options else ["--temporary"]
         with (
             log.open("wb") as output,
@@ -182,7 +182,7 @@ def test_a_file_that_is_no_context_is_not_overwritten(machine: Machine, tmp_path
 def test_a_folder_in_use_is_not_said_to_have_changed(machine: Machine, tmp_path: Path) -> None:
     with machine.up("--data", str(tmp_path), "-n", "2") as first:
         form = (tmp_path / "cluster.json").read_bytes()
-        again = ("up", "--data", str(tmp_path), "--arena-mib", "16")
+        again = ("up", "--data", str(tmp_path), "--arena", "16")
         said = machine.run(*again, status=ExitCode.FAILED)
         assert "already" in said
         assert "last ran with" not in said
@@ -195,7 +195,7 @@ def test_a_folder_in_use_is_not_said_to_have_changed(machine: Machine, tmp_path:
 
 
 def test_a_bad_name_of_a_tenant_is_refused_before_anything_starts(machine: Machine) -> None:
-    said = machine.run("up", "--arena-mib", "16", "--tenant", "bad name!", status=ExitCode.USAGE)
+    said = machine.run("up", "--arena", "16", "--tenant", "bad name!", status=ExitCode.USAGE)
     assert "tenant name 'bad name!' is not valid" in said
     assert "starting" not in said
     assert list(machine.temporary.iterdir()) == []
@@ -244,7 +244,7 @@ def test_a_terminal_that_closes_leaves_nothing(machine: Machine) -> None:
     ours, terminal = os.openpty()
     try:
         process = subprocess.Popen(
-            [sys.executable, "-c", WITH_TERMINAL, "up", "--temporary", "--arena-mib", "16"],
+            [sys.executable, "-c", WITH_TERMINAL, "up", "--temporary", "--arena", "16"],
             env=machine.environment,
             stdin=terminal,
             stdout=terminal,

@@ -122,7 +122,7 @@ def test_every_limit_in_range_can_be_used(local: holdfast.LocalCluster) -> None:
     least = Limits(1, 1, 1, 1, 1), Timeouts(connect_s=1e-6)
     most = Limits(1 << 20, 1 << 50, 600_000, 600_000, 1 << 50), Timeouts(connect_s=60)
     for limits, timeouts in (least, most):
-        with local.connect(limits=limits, timeouts=timeouts, lanes=16) as cluster:
+        with local.connect(limits=limits, timeouts=timeouts, connections_per_node=16) as cluster:
             assert cluster.epoch > 0
 
 
@@ -136,10 +136,12 @@ def test_the_shortest_pin_lasts_a_millisecond_and_does_not_unpin() -> None:
     assert asked == [1, 1, 1, 1, 600_000]
 
 
-@pytest.mark.parametrize("lanes", [0, 17, 1.5, "2"])
-def test_lanes_out_of_range_are_refused(lanes: Any) -> None:
-    with pytest.raises(holdfast.InvalidArgument, match="lanes"):
-        holdfast.connect("127.0.0.1:1", tenant="team", key="key", lanes=lanes)
+@pytest.mark.parametrize("connections_per_node", [0, 17, 1.5, "2"])
+def test_connections_per_node_out_of_range_are_refused(connections_per_node: Any) -> None:
+    with pytest.raises(holdfast.InvalidArgument, match="connections_per_node"):
+        holdfast.connect(
+            "127.0.0.1:1", tenant="team", key="key", connections_per_node=connections_per_node
+        )
 
 
 @pytest.mark.parametrize(

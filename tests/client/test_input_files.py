@@ -37,11 +37,11 @@ data = "state"
 secret = "file:secret"
 initial_members = [{id = 1, address = "127.0.0.1:7300"}]
 """
-TLS = '[tls]\ncertificate = "{}"\nkey = "{}"\nauthority = "{}"\n'
+TLS = '[tls]\ncertificate = "{}"\nkey = "{}"\nca_file = "{}"\n'
 READERS: dict[str, tuple[str, Callable[[Path], Path]]] = {
     "data node": (DATA_NODE, lambda path: load_data_node(path).data_directory),
     "metadata node": (METADATA_NODE, lambda path: load_metadata_node(path).member.data),
-    "context": ('authority = "state"\n', lambda path: Path(Context.load(path).authority)),
+    "context": ('ca_file = "state"\n', lambda path: Path(Context.load(path).ca_file)),
 }
 """A file that names the path `state`, and a function that returns what was read for that path."""
 every_reader = pytest.mark.parametrize(("text", "read"), READERS.values(), ids=READERS)
@@ -103,12 +103,7 @@ def test_log_levels_in_any_case_and_values_with_units(config: Path) -> None:
     ],
 )
 def test_data_at_the_former_location_is_not_abandoned(
-    config: Path,
-    caplog: pytest.LogCaptureFixture,
-    reader: str,
-    written: str,
-    former: str,
-    marker: str,
+    config: Path, reader: str, written: str, former: str, marker: str
 ) -> None:
     text, read = READERS[reader]
     config.write_text(text.replace('"state"', f'"{written}"'))
@@ -116,11 +111,18 @@ def test_data_at_the_former_location_is_not_abandoned(
     old.mkdir(parents=True)
     assert read(config) == meant, "a directory without data does not count"
     (old / marker).touch()
-    assert read(config) == old
-    assert str(old) in caplog.text and str(meant) in caplog.text
-    shutil.copytree(old, meant)
-    with pytest.raises(holdfast.ConfigInvalid, match="is ambiguous"):
-        read(config)
+    for _ in ("only there", "at both"):
+        with pytest.raises(holdfast.ConfigInvalid, match=f"means {meant}, but .* data at {old},"):
+            read(config)
+        shutil.copytree(old, meant, dirs_exist_ok=True)
+
+
+def test_flash_at_the_former_location_is_not_abandoned(config: Path) -> None:
+    config.write_text(DATA_NODE + '[flash]\npath = "~/flash"\nsize_mib = 64\n')
+    (config.parent / "~").mkdir()
+    (config.parent / "~/flash").touch()
+    with pytest.raises(holdfast.ConfigInvalid, match=r"user/flash, but .* data at .*etc/~/flash"):
+        load_data_node(config)
 
 
 @pytest.mark.parametrize(

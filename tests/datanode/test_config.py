@@ -92,8 +92,8 @@ def test_members_on_other_machines_need_an_authority(tmp_path: Path) -> None:
     text = SMALLEST.replace("127.0.0.1:7300", "10.0.0.1:7300")
     with pytest.raises(ConfigInvalid, match="members_ca_file"):
         load_config(write(tmp_path, text))
-    config = load_config(write(tmp_path, text + 'members_authority = "authority.pem"\n'))
-    assert config.members_authority == tmp_path / "authority.pem"
+    config = load_config(write(tmp_path, text + 'members_ca_file = "authority.pem"\n'))
+    assert config.members_ca_file == tmp_path / "authority.pem"
     load_config(write(tmp_path, text + "insecure_network = true\n"))
 
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import urllib.request
 from pathlib import Path
 
-from holdfast_datanode.metrics import METRICS, DataNodeCollector
+from holdfast_datanode.metrics import METRICS, DataNodeCollector, metric_name
 from holdfast_kvstore.runtime.jobs import JobState, JobStatus
 from holdfast_kvstore.runtime.metrics_server import MetricsServer
 from holdfast_native import Node
@@ -39,7 +39,6 @@ def test_metrics_are_served_as_prometheus_text() -> None:
         'holdfast_datanode_worker_errors_total{worker="move"} 2.0',
         'holdfast_datanode_worker_figure{figure="blocks_taken",worker="move"} 9.0',
         'holdfast_datanode_worker_blocks_copied_total{worker="move"} 9.0',
-        "holdfast_datanode_remote_opened_total 2.0",
         "holdfast_datanode_rdma_opened_total 2.0",
         "# HELP holdfast_datanode_rdma_opened_total RDMA queue pairs opened",
     }
@@ -68,7 +67,7 @@ def test_tenants_are_served_by_name_and_only_where_names_may_be_shown() -> None:
 
 
 def test_no_name_is_declared_twice() -> None:
-    names = [name for metric in METRICS for name in (metric.name, metric.alias) if name]
+    names = [metric.name for metric in METRICS]
     assert len(names) == len(set(names))
 
 
@@ -97,4 +96,4 @@ def test_the_declarations_match_the_statistics_of_the_native_node(tmp_path: Path
         node.stop(0)
     declared = {metric.name for metric in METRICS if not metric.labels}
     of_daemon = {"connections_max", "map_epoch", "heartbeats_failed", "certificate_days_left"}
-    assert declared - of_daemon == statistics
+    assert declared - of_daemon == set(map(metric_name, statistics))

@@ -26,7 +26,7 @@ def test_redundancy_is_read_and_written(
     assert str(found) == text
     assert (found.owners, found.data, found.parity) == (owners, data, parity)
     assert found.failures == failures
-    assert found.is_cut == text.startswith("ec:")
+    assert found.is_erasure_coded == text.startswith("ec:")
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_metanode.config import load_config, parse_config
 
-TLS = {"certificate": "/c", "key": "/k", "authority": "/a"}
+TLS = {"certificate": "/c", "key": "/k", "ca_file": "/a"}
 
 
 def values(**cluster: Any) -> dict[str, Any]:

@@ -27,7 +27,7 @@ def leader_of(members: list[Member]) -> Member | None:
 def test_loss_of_members_and_of_the_leader_shows(tmp_path: Path) -> None:
     make_certificate(tmp_path)
     pem, key = tmp_path / "tls.pem", tmp_path / "tls.key"
-    files = f'certificate = "{pem}"\nkey = "{key}"\nauthority = "{pem}"'
+    files = f'certificate = "{pem}"\nkey = "{key}"\nca_file = "{pem}"'
     with Members(tmp_path, 3, tls=files, metrics=True) as members:
         for member in members.members:
             wait_until(f"member {member.id} to serve", member.ready.exists)

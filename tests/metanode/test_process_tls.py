@@ -33,7 +33,7 @@ LOOPBACK = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
 def test_three_members_over_tls(tmp_path: Path) -> None:
     make_certificate(tmp_path)
     pem, key = tmp_path / "tls.pem", tmp_path / "tls.key"
-    files = f'certificate = "{pem}"\nkey = "{key}"\nauthority = "{pem}"'
+    files = f'certificate = "{pem}"\nkey = "{key}"\nca_file = "{pem}"'
     with Members(tmp_path, 3, tls=files) as members:
         authority = grpc.ssl_channel_credentials(pem.read_bytes())
         request = meta.StatusRequest()

@@ -38,7 +38,7 @@ def over_rdma(access: RigCluster | ClusterAccess) -> Iterator[holdfast.Cluster]:
     """A cluster object that reaches nodes by RDMA alone, and must have done so in the end."""
     with access.connect("rdma", lanes=1) as connected:
         yield connected
-        assert connected.stats()["remote_requests"] > 0, connected.node_errors()
+        assert connected.stats()["rdma_requests"] > 0, connected.node_errors()
 
 
 def store_and_read(cluster: holdfast.Cluster, name: str, block_bytes: int, count: int) -> None:
@@ -55,7 +55,7 @@ def store_and_read(cluster: holdfast.Cluster, name: str, block_bytes: int, count
 
 def scenario_rdma_blocks(cluster: RigCluster) -> None:
     """Every byte is moved by the card, there and back."""
-    names = [f"holdfast_datanode_remote_bytes_{way}_total" for way in ("read", "written")]
+    names = [f"holdfast_datanode_rdma_bytes_{way}_total" for way in ("read", "written")]
     before = [cluster.figure(name) for name in names]
     with over_rdma(cluster) as connected:
         store_and_read(connected, "rdma-blocks", BLOCK_BYTES, COUNT)
@@ -81,7 +81,7 @@ def scenario_rdma_huge_pages(cluster: RigCluster) -> None:
             memory[:] = bytes(len(memory))
             assert space.get(keys("huge", 4), region.blocks()).all_hit
         assert memory[:] == stored
-        assert connected.stats()["remote_failures"] == 0
+        assert connected.stats()["rdma_failures"] == 0
 
 
 def huge_pages(count: int) -> mmap.mmap:
@@ -118,7 +118,7 @@ def scenario_rdma_strided(cluster: RigCluster) -> None:
 def scenario_rdma_gathered(cluster: RigCluster) -> None:
     """The same layer of neighbouring pages is one work request, around a full send queue too."""
     pages, piece = 4, 520
-    counter = "holdfast_datanode_remote_work_requests_total"
+    counter = "holdfast_datanode_rdma_work_requests_total"
     with over_rdma(cluster) as connected:
         for layers in (127, 128, 129):
             space = connected.space(
@@ -179,10 +179,10 @@ def scenario_rdma_region_of_two_clusters(cluster: RigCluster) -> None:
                     memory[:] = 0
                     assert space.get(names, region.blocks()).all_hit
                     assert np.array_equal(stored, memory)
-                return other.stats()["remote_requests"] > 0
+                return other.stats()["rdma_requests"] > 0
 
             wait_for("the other's registration", both_read_by_rdma, LIMIT_S)
-        assert other.stats()["remote_failures"] == 0
+        assert other.stats()["rdma_failures"] == 0
 
 
 def scenario_two_guests_rdma(remote_cluster: ClusterAccess) -> None:
@@ -208,4 +208,4 @@ def scenario_rdma_many_at_once(cluster: RigCluster) -> None:
                 ]
                 assert all(each.result().all_hit for each in pending)
                 assert np.array_equal(stored, read)
-        assert connected.stats()["remote_failures"] == 0
+        assert connected.stats()["rdma_failures"] == 0

@@ -49,4 +49,4 @@ def scenario_rdma_conformance(cluster: RigCluster) -> None:
             [*OPTIONS, f"--rootdir={TESTS.parent}", *files], [spaces, OverRdma(connected)]
         )
         assert status == pytest.ExitCode.OK, f"{said.getvalue()}{connected.node_errors()}"
-        assert connected.stats()["remote_requests"] > 0
+        assert connected.stats()["rdma_requests"] > 0

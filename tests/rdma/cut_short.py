@@ -170,7 +170,7 @@ def scenario_rdma_node_killed_in_a_put(cluster: RigCluster) -> None:
             names, before = keys(f"round {next(rounds)}", COUNT), connected.stats()
             pending = blocks.space.futures.put(names, blocks.source)
             while not pending.done():
-                if connected.stats()["remote_requests"] >= before["remote_requests"] + 2:
+                if connected.stats()["rdma_requests"] >= before["rdma_requests"] + 2:
                     break
             with killed(cluster):
                 put = pending.result()

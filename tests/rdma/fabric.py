@@ -36,7 +36,7 @@ def scenario_rdma_named_ports(device: RdmaDevice) -> None:
         for number, choice in enumerate((device.name, port, f"{port}:{device.gid_index}")):
             with cluster.access.connect("rdma", 1, choice) as connected:
                 store_and_read(connected, f"named-{number}", BLOCK_BYTES, COUNT)
-                assert connected.stats()["remote_requests"] > 0
+                assert connected.stats()["rdma_requests"] > 0
         for choice, words in (("", "name its device"), (f"{port}:200", "no active RDMA port")):
             with (
                 cluster.access.connect("rdma", 1, choice) as connected,
@@ -61,9 +61,9 @@ def bench(access: ClusterAccess, *options: str) -> subprocess.CompletedProcess[s
         authority.flush()
         command = (
             *(sys.executable, "-m", "holdfast", "--address", access.address, "--deadline", "60"),
-            *("--tenant", access.tenant, "--key", "env:KEY", "--authority", authority.name),
-            *("bench", "kv", "--transport", "rdma", "--mib", "1", "--block-kib", "4"),
-            *("--seconds", "0.1", *options),
+            *("--tenant", access.tenant, "--key", "env:KEY", "--ca-cert", authority.name),
+            *("bench", "kv", "--transport", "rdma", "--size", "1", "--block-kib", "4"),
+            *("--duration", "0.1", *options),
         )
         environment = {**os.environ, "KEY": access.key}
         return subprocess.run(
@@ -79,7 +79,7 @@ def scenario_rdma_local_cluster(device: RdmaDevice) -> None:
         local.connect(transport="rdma", timeouts=PATIENT) as connected,
     ):
         store_and_read(connected, "local", BLOCK_BYTES, COUNT)
-        assert connected.stats()["remote_requests"] > 0
+        assert connected.stats()["rdma_requests"] > 0
 
 
 def scenario_rdma_doctor(device: RdmaDevice) -> None:

@@ -37,17 +37,17 @@ def scenario_two_guests_fallback(remote_cluster: ClusterAccess) -> None:
             assert space.put(keys("fallback", COUNT), source.blocks()).stored == COUNT
 
             def moves_by_rdma() -> bool:
-                before = connected.stats()["remote_requests"]
+                before = connected.stats()["rdma_requests"]
                 assert space.get(keys("fallback", COUNT), target.blocks()).all_hit
-                return connected.stats()["remote_requests"] > before
+                return connected.stats()["rdma_requests"] > before
 
             wait_for("payload by RDMA", moves_by_rdma, LIMIT_S)
-            failures = connected.stats()["remote_failures"]
+            failures = connected.stats()["rdma_failures"]
             with dropping_roce():
                 read[:] = 0
                 assert space.get(keys("fallback", COUNT), target.blocks()).all_hit
                 assert np.array_equal(stored, read)
-                assert connected.stats()["remote_failures"] > failures
+                assert connected.stats()["rdma_failures"] > failures
             wait_for("payload by RDMA again", moves_by_rdma, LIMIT_S)
 
 
@@ -66,7 +66,7 @@ def scenario_two_guests_short_outage(remote_cluster: ClusterAccess) -> None:
                     pending.result(OUTAGE_S)
             assert pending.result().all_hit, (pending.result(), connected.node_errors())
         assert np.array_equal(stored, memory)
-        assert connected.stats()["remote_failures"] == 0
+        assert connected.stats()["rdma_failures"] == 0
 
 
 def scenario_two_guests_wire_cut(device: RdmaDevice, remote_cluster: ClusterAccess) -> None:
@@ -119,7 +119,7 @@ def scenario_two_guests_rails(remote_cluster: ClusterAccess) -> None:
 
             def has_lost_a_pair() -> bool:
                 read()
-                return connected.stats()["remote_failures"] > 0
+                return connected.stats()["rdma_failures"] > 0
 
             wait_for("payload on the second rail", second_carries_a_block, LIMIT_S)
             with dropping("iif", second.interface, "ipproto", UDP):
@@ -138,8 +138,8 @@ def scenario_two_guests_first_rail_dead(device: RdmaDevice, remote_cluster: Clus
             names = keys("first-rail", COUNT)
 
             def goes_by_rdma(call: Callable[[], bool]) -> bool:
-                before = connected.stats()["remote_requests"]
-                return call() and connected.stats()["remote_requests"] > before
+                before = connected.stats()["rdma_requests"]
+                return call() and connected.stats()["rdma_requests"] > before
 
             def get() -> bool:
                 assert space.get(names, region.blocks()).all_hit, connected.node_errors()

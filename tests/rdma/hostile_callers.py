@@ -149,7 +149,7 @@ def scenario_rdma_hostile_callers(cluster: RigCluster) -> None:
                 read[:] = 0
                 assert space.get(keys("hostile", COUNT), target.blocks()).all_hit, attack.__name__
                 assert np.array_equal(stored, read)
-        assert connected.stats()["remote_failures"] == 0
+        assert connected.stats()["rdma_failures"] == 0
 
 
 def scenario_rdma_flood(cluster: RigCluster) -> None:
@@ -180,7 +180,7 @@ def scenario_rdma_flood(cluster: RigCluster) -> None:
             finally:
                 node.resume()
             assert pending.result().all_hit
-        assert connected.stats()["remote_failures"] == 0
+        assert connected.stats()["rdma_failures"] == 0
 
 
 def scenario_rdma_answers_not_taken(cluster: RigCluster) -> None:

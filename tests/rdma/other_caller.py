@@ -113,7 +113,7 @@ def scenario_rdma_caller_stopped_and_killed(cluster: RigCluster) -> None:
             await_reads(process, ROUNDS)
             process.kill()
             read()
-        assert connected.stats()["remote_failures"] == 0
+        assert connected.stats()["rdma_failures"] == 0
 
 
 if __name__ == "__main__":

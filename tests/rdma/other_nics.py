@@ -40,7 +40,7 @@ def check_blocks_move(device: RdmaDevice, nic: Nic) -> None:
             # Responses grow with the batch, from below every inline limit to above 256 bytes.
             for count in (1, 8, 16, 24, 32, 48, 128):
                 store_and_read(connected, f"batch-{count}", 4096, count)
-            assert connected.stats()["remote_failures"] == 0, connected.node_errors()
+            assert connected.stats()["rdma_failures"] == 0, connected.node_errors()
         # More queue pairs than one node has room for at a time: closed ones give their room back.
         for number in range(min(PAIRS_MAX.values()) // 2 + 1):
             with over_rdma(cluster) as connected:

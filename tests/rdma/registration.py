@@ -27,7 +27,7 @@ from tests.support.engines import lmcache_caller as lmcache
 
 LARGE_BYTES = 256 << 20
 NOBODY = 65_534
-WRITTEN = "holdfast_datanode_remote_bytes_written_total"
+WRITTEN = "holdfast_datanode_rdma_bytes_written_total"
 
 
 def status_bytes(field: str) -> int:
@@ -118,7 +118,7 @@ def scenario_rdma_memory_limit(cluster: RigCluster) -> None:
         assert space.get(names, region.blocks()).all_hit
         assert np.array_equal(stored, read)
         assert all("ulimit -l" in it for it in connected.node_errors().values())
-        assert connected.stats()["remote_failures"] == 1
+        assert connected.stats()["rdma_failures"] == 1
 
 
 @contextlib.contextmanager

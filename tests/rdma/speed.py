@@ -25,7 +25,7 @@ TOOL_BLOCKS = 64
 TOOL_PORT = 18515
 TOOL_LIMIT_S = 60.0
 MIB = 1 << 20
-WORK_REQUESTS = "holdfast_datanode_remote_work_requests_total"
+WORK_REQUESTS = "holdfast_datanode_rdma_work_requests_total"
 PER_BATCH_MAX = {
     "client_sends": 1.0,
     # The answer, and the end of one send in SIGNAL_EVERY.
@@ -104,11 +104,11 @@ def counts(cluster: RigCluster, connected: holdfast.Cluster) -> dict[str, float]
     """What both sides have counted so far."""
     stats = connected.stats()
     return {
-        "client_sends": stats["remote_requests"],
-        "client_completions": stats["remote_ends"],
-        "client_interrupts": stats["remote_wakes"],
+        "client_sends": stats["rdma_requests"],
+        "client_completions": stats["rdma_ends"],
+        "client_interrupts": stats["rdma_wakes"],
         "node_work_requests": cluster.figure(WORK_REQUESTS),
-        "node_interrupts": cluster.figure("holdfast_datanode_remote_wakes_total"),
+        "node_interrupts": cluster.figure("holdfast_datanode_rdma_wakes_total"),
     }
 
 

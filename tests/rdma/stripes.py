@@ -18,7 +18,7 @@ def scenario_rdma_stripes(cluster: RigCluster) -> None:
     memory = stored.copy()
 
     def moved(way: str) -> float:
-        return cluster.figure(f"holdfast_datanode_remote_bytes_{way}_total") / stored.nbytes
+        return cluster.figure(f"holdfast_datanode_rdma_bytes_{way}_total") / stored.nbytes
 
     with over_rdma(cluster) as connected:
         space = connected.space(

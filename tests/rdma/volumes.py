@@ -16,7 +16,7 @@ def scenario_rdma_volumes(device):
     with serving_cluster(device.address, flash_mib=64) as cluster, over_rdma(cluster) as connected:
 
         def moved(way):
-            return cluster.figure(f"holdfast_datanode_remote_bytes_{way}_total")
+            return cluster.figure(f"holdfast_datanode_rdma_bytes_{way}_total")
 
         volume = connected.volume("weights", create=True)
         with volume.register(memory) as region:

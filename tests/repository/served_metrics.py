@@ -24,7 +24,7 @@ def metrics(folder: Path, expected: Collection[str] = ()) -> Iterator[str]:
     """
     make_certificate(folder)
     pem, key = folder / "tls.pem", folder / "tls.key"
-    files = f'certificate = "{pem}"\nkey = "{key}"\nauthority = "{pem}"'
+    files = f'certificate = "{pem}"\nkey = "{key}"\nca_file = "{pem}"'
     with Members(folder, 1, tls=files, metrics=True) as members:
         (member,) = members.members
         wait_until("the member to serve", member.ready.exists)

@@ -1,7 +1,6 @@
 """Lists what users' programs and scripts can depend on, as one line of text for each item.
 
-As a script, it prints the lists as JSON. It also runs on every release, so it imports modules by
-their first names.
+As a script, it prints the lists as JSON. It also runs on the last release.
 """
 
 from __future__ import annotations
@@ -27,7 +26,6 @@ from holdfast_cli.exit_codes import ExitCode
 from holdfast_datanode import DataNodeConfig
 from holdfast_metanode.config import MetanodeConfig
 
-_PACKAGES = ("holdfast", "holdfast_kvstore", "holdfast_datanode")
 _ROOT = Path(holdfast.__file__).parents[2]
 
 
@@ -45,15 +43,14 @@ def names() -> Iterator[str]:
 
 
 def public_objects() -> Iterator[tuple[str, object]]:
-    for package in map(importlib.import_module, _PACKAGES):
-        for name in package.__all__:
-            value = getattr(package, name)
-            yield f"{package.__name__}.{name}", value
-            if inspect.isclass(value) and not issubclass(value, Exception):
-                bases = [base for base in value.__mro__ if base.__module__.startswith("holdfast")]
-                for member in {member for base in bases for member in vars(base)}:
-                    if not member.startswith("_"):
-                        yield f"{package.__name__}.{name}.{member}", getattr(value, member)
+    for name in holdfast.__all__:
+        value = getattr(holdfast, name)
+        yield f"holdfast.{name}", value
+        if inspect.isclass(value) and not issubclass(value, Exception):
+            bases = [base for base in value.__mro__ if base.__module__.startswith("holdfast")]
+            for member in {member for base in bases for member in vars(base)}:
+                if not member.startswith("_"):
+                    yield f"holdfast.{name}.{member}", getattr(value, member)
 
 
 def parameters_of(value: object) -> list[inspect.Parameter]:

@@ -10,7 +10,7 @@ from holdfast.errors import InvalidArgument
 from holdfast.local_cluster import LocalLayout
 from holdfast_kvstore.runtime.memory_room import room_for_memory
 
-_OPTIONS = (("data_nodes", "--data-nodes"), ("arena_mib", "--arena-mib"))
+_OPTIONS = (("data_nodes", "--data-nodes"), ("arena_mib", "--arena"))
 
 
 def check_arenas(layout: LocalLayout) -> None:
@@ -22,7 +22,7 @@ def check_arenas(layout: LocalLayout) -> None:
     if layout.data_nodes * layout.arena_mib <= available_mib:
         return
     most = available_mib // layout.data_nodes // 16 * 16
-    advice = f"use --arena-mib {most} or less" if most else "free some memory"
+    advice = f"use --arena {most} or less" if most else "free some memory"
     if layout.data_nodes > 1:
         advice += ", or fewer data nodes"
     raise InvalidArgument(
@@ -63,11 +63,11 @@ def changes_of(layout: LocalLayout, folder: Path | None) -> Iterator[str]:
         )
     elif flash_mib and layout.durable_flash:
         yield (
-            f"{folder} last ran with --flash-mib {flash_mib}: its flash keeps its size and data, "
+            f"{folder} last ran with --flash {flash_mib}: its flash keeps its size and data, "
             "but without that option, new cache blocks stay in memory"
         )
     elif flash_mib and flash_mib != layout.flash_mib:
-        yield f"{folder} was created with --flash-mib {flash_mib}: " + (
+        yield f"{folder} was created with --flash {flash_mib}: " + (
             f"its flash keeps that size, unless {folder}/data-*/flash are deleted with their blocks"
             if layout.flash_mib
             else "with --flash 0, the blocks on flash are not found"

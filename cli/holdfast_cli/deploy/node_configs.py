@@ -24,7 +24,7 @@ _RESERVED = {
     "cluster.initial_members": "list the hosts",
     "cluster.join": "list the hosts",
     **dict.fromkeys(("secret", "cluster.secret"), "the secret is the file private/secret"),
-    **dict.fromkeys(("tls", "members_ca_file", "members_authority"), "it issues the certificates"),
+    **dict.fromkeys(("tls", "members_ca_file"), "it issues the certificates"),
 }
 _PATHS = (
     "data_directory",

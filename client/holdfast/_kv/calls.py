@@ -169,8 +169,8 @@ class SpaceCalls:
         """Wraps `call` for device arrays, or returns None for memory of `Region.on_device`."""
         if not (regions := array_regions(segments)):
             return None
-        is_cut = self._binding.redundancy.is_cut
-        return ArrayCall(call, self._session, segments, regions, is_erasure_coded=is_cut)
+        is_coded = self._binding.redundancy.is_erasure_coded
+        return ArrayCall(call, self._session, segments, regions, is_erasure_coded=is_coded)
 
     def _prepared(self, keys: Keys) -> NativeKeys:
         if not self._session.usable:

@@ -93,9 +93,6 @@ class Space:
         """The fault tolerance if `Cluster.space` has just created the space; otherwise None."""
         return self._binding.fault_tolerance
 
-    survival = fault_tolerance
-    """The name of `fault_tolerance` in earlier releases."""
-
     @property
     def ttl(self) -> int:
         """Seconds after which a stored block expires; 0 means never."""

@@ -48,10 +48,6 @@ class FaultTolerance:
         )
 
 
-Survival = FaultTolerance
-"""The name of `FaultTolerance` in earlier releases."""
-
-
 @dataclass(slots=True)
 class SpaceBinding:
     """A space of this tenant as the metadata cluster described it when it was opened."""

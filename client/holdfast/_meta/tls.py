@@ -9,52 +9,33 @@ from typing import TYPE_CHECKING
 from holdfast.errors import ConfigInvalid
 from holdfast_kvstore.metadata.calls import TlsPems
 from holdfast_kvstore.security.tls_files import read_certificates, read_private_key
-from holdfast_kvstore.settings.config_file import both_names_given
 
 if TYPE_CHECKING:
     import grpc
 
 
-@dataclass(frozen=True, slots=True, init=False)
+@dataclass(frozen=True, slots=True)
 class Tls:
     """PEM files for TLS to the metadata nodes, which is required unless they are on loopback.
 
     Args:
-        ca_file: The certificate of the CA that signed the metadata nodes' certificates. It may
-            also be given as the first argument, whose name is `authority`.
+        ca_file: The certificate of the CA that signed the metadata nodes' certificates.
         certificate: The client's certificate, if the metadata nodes ask for one.
         private_key: The private key of that certificate.
 
     Raises:
-        ConfigInvalid: The CA file is not given exactly once, or only one of the other two is.
+        ConfigInvalid: The CA file is missing, or only one of the other two is given.
     """
 
-    authority: Path
+    ca_file: Path
     certificate: Path | None = None
     private_key: Path | None = None
 
-    def __init__(
-        self,
-        authority: Path | None = None,
-        certificate: Path | None = None,
-        private_key: Path | None = None,
-        *,
-        ca_file: Path | None = None,
-    ) -> None:
-        if ca_file is not None and authority is not None:
-            raise ConfigInvalid(both_names_given("ca_file", "authority"))
-        if ca_file is None and authority is None:
+    def __post_init__(self) -> None:
+        if not self.ca_file:
             raise ConfigInvalid("TLS needs ca_file, the certificate of the cluster's CA")
-        if (certificate is None) != (private_key is None):
+        if (self.certificate is None) != (self.private_key is None):
             raise ConfigInvalid("a certificate and its private key go together: give both")
-        object.__setattr__(self, "authority", authority if ca_file is None else ca_file)
-        object.__setattr__(self, "certificate", certificate)
-        object.__setattr__(self, "private_key", private_key)
-
-    @property
-    def ca_file(self) -> Path:
-        """The certificate of the CA."""
-        return self.authority
 
     def credentials(self) -> grpc.ChannelCredentials:
         """Returns gRPC's credentials.

@@ -182,7 +182,6 @@ class LocalCluster:
         spin_us: int | None = None,
         timeouts: Timeouts | None = None,
         limits: Limits | None = None,
-        lanes: int | None = None,
     ) -> Cluster:
         """Connects as the cluster's tenant. The arguments are those of `holdfast.connect`."""
         return connect(
@@ -191,7 +190,6 @@ class LocalCluster:
             key=self.key,
             transport=transport,
             connections_per_node=connections_per_node,
-            lanes=lanes,
             spin_us=spin_us,
             timeouts=timeouts,
             limits=limits,

@@ -187,8 +187,8 @@ class RebuildWorker(Job):
             view.spaces,
             view.cut,
             # Drop no orphans while a previous owner is away, as it may have the other chunks.
-            _NEVER_MS if survey.away else self._config.leftover_after_s * 1000,
-            self._config.torn_after_s * 1000,
+            _NEVER_MS if survey.away else self._config.orphan_gc_after_s * 1000,
+            self._config.durable_orphan_gc_after_s * 1000,
             _STEP_DEADLINE_MS,
         )
         survey.unheard += unheard

@@ -176,7 +176,7 @@ class RepairWorker(Job):
         self._suspect[:] = False
         # Without durable spaces nobody needs to be asked, and every group is complete.
         asked = groups if self._view.durable else np.zeros_like(groups)
-        torn_after_s = self._config.torn_after_s
+        torn_after_s = self._config.durable_orphan_gc_after_s
         survey = durable_survey(
             self._node, self._view, map_, asked, torn_after_s, _STEP_DEADLINE_MS
         )

@@ -77,9 +77,6 @@ class Redundancy:
         """Whether blocks are split into shards, so that each owner holds different bytes."""
         return self.parity > 0
 
-    is_cut = is_erasure_coded
-    """The name of `is_erasure_coded` in earlier releases."""
-
     @property
     def owners(self) -> int:
         """The number of nodes that store a replica or chunk of each block."""

@@ -23,8 +23,6 @@ class Metric:
     type: Literal["counter", "gauge", "histogram"]
     help: str
     labels: tuple[str, ...] = ()
-    alias: str = ""
-    """A second name under which the same samples are served. Released names are never removed."""
 
 
 class Histogram(NamedTuple):
@@ -48,8 +46,7 @@ def families(prefix: str, metrics: Iterable[Metric], values: Mapping[str, Any]) 
     for metric in metrics:
         if metric.name in values:
             samples = values[metric.name] if metric.labels else {(): values[metric.name]}
-            for name in filter(None, (metric.name, metric.alias)):
-                yield _family(prefix + name, metric, samples)
+            yield _family(prefix + metric.name, metric, samples)
 
 
 def _family(name: str, metric: Metric, samples: Mapping[tuple[str, ...], Any]) -> Family:

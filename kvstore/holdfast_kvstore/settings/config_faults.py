@@ -10,6 +10,15 @@ from pydantic import ValidationError
 _VALUE_CHARACTERS_MAX = 80
 _SECRET = frozenset({"secret", "key"})
 """The fields whose values are never shown in a message."""
+_RENAMED = {
+    "authority": "ca_file",
+    "lanes": "connections_per_node",
+    "leftover_after_s": "orphan_gc_after_s",
+    "members_authority": "members_ca_file",
+    "offer": "load_policy",
+    "torn_after_s": "durable_orphan_gc_after_s",
+}
+"""The present names of the settings that 0.4.0 also accepted under another name."""
 _MUST: Mapping[str, Callable[[Mapping[str, Any]], str]] = {
     "greater_than_equal": lambda context: f"at least {context['ge']}",
     "less_than_equal": lambda context: f"at most {context['le']}",
@@ -42,7 +51,8 @@ def _fault(found: Mapping[str, Any]) -> str:
     if kind == "missing":
         return f"{field} is missing"
     if kind == "extra_forbidden":
-        return f"{field} is not a known setting"
+        present = _RENAMED.get(found["loc"][-1])
+        return f"{field} is not a known setting" + (f": write {present}" if present else "")
     if kind == "value_error":
         text = str(found["msg"]).removeprefix("Value error, ")
         # If a whole section failed validation, the message already names the fields.

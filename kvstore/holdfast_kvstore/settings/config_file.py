@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import tomllib
 from pathlib import Path
 from typing import Any
 
 from holdfast_kvstore.errors import ConfigInvalid
-from holdfast_kvstore.text import as_utf8, printable
+from holdfast_kvstore.text import as_utf8
 
-_LOG = logging.getLogger("holdfast")
 CONFIG_BYTES_MAX = 1 << 20
 
 
@@ -48,11 +46,6 @@ def read_toml(path: Path, what: str = "configuration") -> dict[str, Any]:
         raise ConfigInvalid(f"{what} {path} is not TOML: {error}") from None
 
 
-def both_names_given(name: str, old_name: str) -> str:
-    """Returns the error message for a setting that was given under both of its names."""
-    return f"{name} and {old_name} are two names for the same setting: use only {name}"
-
-
 def expand_home(path: str | Path) -> Path:
     """Expands a leading `~` or `~user`; as in a shell, an unknown user's name stays as it is."""
     try:
@@ -72,29 +65,20 @@ def resolve_path(config_path: Path, text: str) -> Path:
 def resolve_moved_path(
     config_path: Path, field: str, text: str, former_base: Path, marker: str = ""
 ) -> Path:
-    """Like `resolve_path`, but falls back to the location that earlier releases used.
+    """Like `resolve_path`, for a path that holds data. Raises ConfigInvalid if there is data where
+    0.1.0 put it, so that a daemon never starts empty beside it.
 
-    Those releases did not expand `~`, and started a relative path at `former_base`. If only that
-    location is in use, it is returned with a warning. For a data directory, `marker` is the file
-    that shows that it is in use. Raises ConfigInvalid if both directories are in use.
+    That release did not expand `~`, and started a relative path at `former_base`. For a directory,
+    `marker` is the file that shows that it is in use.
     """
     path = resolve_path(config_path, text)
     former = (former_base / _file_name(text)).absolute()
     # Unlike pathlib, os.path treats a path that may not be inspected as missing.
     exists, real = os.path.exists, os.path.realpath
-    if real(former) == real(path) or not exists(former / marker):
-        return path
-    if not exists(path / marker):
-        message = (
-            f"{config_path}: {field} means {path}, but exists only at {former}, where earlier "
-            "releases looked; using that location. Move it, or write its absolute path"
-        )
-        _LOG.warning("%s", printable(message))
-        return former
-    if marker:
+    if real(former) != real(path) and exists(former / marker) and (marker or not exists(path)):
         raise ConfigInvalid(
-            f"configuration {config_path}: {field} is ambiguous, because both {path} and {former} "
-            "hold data: write the absolute path of the one to use"
+            f"configuration {config_path}: {field} means {path}, but there is data at {former}, "
+            "where release 0.1.0 looked: write the absolute path of the one to use"
         )
     return path
 

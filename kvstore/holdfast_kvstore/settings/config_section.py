@@ -1,38 +1,20 @@
-"""The bases of configuration models: settings with two names, units in values, and log levels."""
+"""The base of configuration models, with units in values, and the types that they share."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated, Literal
 
 from pydantic import (
     AfterValidator,
-    AliasChoices,
     BaseModel,
     BeforeValidator,
     ConfigDict,
     ValidationInfo,
     field_validator,
-    model_validator,
 )
 
-from holdfast_kvstore.settings.config_file import both_names_given
 from holdfast_kvstore.settings.units import parse_size, parse_whole_duration
 from holdfast_native import rdma_devices
-
-
-class AliasedModel(BaseModel):
-    """A model whose fields may have `AliasChoices`. Giving more than one of them is an error."""
-
-    @model_validator(mode="before")
-    @classmethod
-    def _refuse_both_names(cls, values: object) -> object:
-        for field in cls.model_fields.values():
-            if isinstance(values, Mapping) and isinstance(field.validation_alias, AliasChoices):
-                given = [str(name) for name in field.validation_alias.choices if name in values]
-                if len(given) > 1:
-                    raise ValueError(both_names_given(*given))
-        return values
 
 
 def _level_name(value: object) -> object:
@@ -44,7 +26,7 @@ def _level_name(value: object) -> object:
 LogLevel = Annotated[Literal["debug", "info", "warning", "error"], BeforeValidator(_level_name)]
 
 
-class ConfigSection(AliasedModel):
+class ConfigSection(BaseModel):
     """A frozen table of a configuration file that refuses unknown fields.
 
     A field whose name contains a unit also takes text with a unit: `arena_mib = "64GiB"`.

@@ -208,9 +208,13 @@ def test_a_space_of_shards_is_bound_once_rows_are_as_wide_as_it_needs(
         name, block_bytes=1 << 20, redundancy="ec:3+1", create=True, force=True
     )
     assert made.redundancy == "ec:3+1"
-    assert made.survival is not None
-    assert (made.survival.placed, made.survival.owners, made.survival.hosts) == (3, 4, 0)
-    assert not made.survival.is_whole
+    assert made.fault_tolerance is not None
+    assert (
+        made.fault_tolerance.placed,
+        made.fault_tolerance.owners,
+        made.fault_tolerance.hosts,
+    ) == (3, 4, 0)
+    assert not made.fault_tolerance.is_whole
     opened = tcp_cluster.space(name, redundancy="ec:3+1")
     assert opened.number == made.number
     with pytest.raises(holdfast.InvalidArgument, match="32 data and 1 to 8 parity"):

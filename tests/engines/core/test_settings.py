@@ -25,8 +25,8 @@ def test_what_is_not_given_has_a_default_that_needs_no_cluster() -> None:
 
 def test_every_setting_that_is_wrong_is_named() -> None:
     with pytest.raises(ConfigInvalid) as caught:
-        EngineSettings.of({"adress": "x:1", "lanes": 0, "redundancy": "mirror:0"})
-    for name in ("adress", "lanes", "redundancy"):
+        EngineSettings.of({"adress": "x:1", "connections_per_node": 0, "redundancy": "mirror:0"})
+    for name in ("adress", "connections_per_node", "redundancy"):
         assert name in str(caught.value)
 
 
@@ -40,7 +40,7 @@ def test_a_key_is_shown_nowhere() -> None:
     secret = "hf-4711-secret"
     assert "file:/etc/key" not in repr(EngineSettings.of({"key": "file:/etc/key"}))
     with pytest.raises(ConfigInvalid) as caught:
-        EngineSettings.of({"key": secret, "lanes": 99})
+        EngineSettings.of({"key": secret, "connections_per_node": 99})
     assert secret not in str(caught.value)
     with pytest.raises(ConfigInvalid) as caught:
         EngineSettings.of({"key": [secret]})
@@ -55,7 +55,7 @@ def test_a_key_that_stands_in_the_open_is_refused() -> None:
 
 
 def test_a_handle_has_settings_of_its_own() -> None:
-    settings = OwnSettings.of({"window": 3, "lanes": 4})
+    settings = OwnSettings.of({"window": 3, "connections_per_node": 4})
     assert isinstance(settings, OwnSettings)
     assert (settings.window, settings.connections_per_node) == (3, 4)
     with pytest.raises(ConfigInvalid, match="window"):

@@ -417,7 +417,10 @@ def test_a_cluster_that_is_not_there_holds_nobody_up(nowhere: dict[str, Any]) ->
 
 def test_settings_say_what_is_wrong() -> None:
     good = {"interface_v1": 1, "backend_name": "holdfast", "module_path": "m", "class_name": "c"}
-    assert SglangSettings.of_extra_config({**good, "lanes": 3}).connections_per_node == 3
+    assert (
+        SglangSettings.of_extra_config({**good, "connections_per_node": 3}).connections_per_node
+        == 3
+    )
     with pytest.raises(ConfigInvalid, match="interface_v1"):
         SglangSettings.of_extra_config({"backend_name": "holdfast"})
     with pytest.raises(ConfigInvalid, match="lane_count"):

@@ -40,20 +40,15 @@ def kv(
             "Size of the data set, such as 1GiB; a plain number is MiB.",
             "MiB",
             1,
-            names=["--size", "--mib"],
+            names=["--size"],
         ),
     ] = 256,
     seconds: Annotated[
         float,
-        time_option(
-            "Duration of each read test, such as 10s.", 0.1, names=["--duration", "--seconds"]
-        ),
+        time_option("Duration of each read test, such as 10s.", 0.1, names=["--duration"]),
     ] = 3.0,
     transport: Annotated[str, typer.Option(help="auto, tcp, shm or rdma.")] = "auto",
-    connections_per_node: Annotated[
-        int,
-        typer.Option("--connections-per-node", "--lanes", help="From 1 to 16.", metavar="N"),
-    ] = 2,
+    connections_per_node: Annotated[int, typer.Option(help="From 1 to 16.", metavar="N")] = 2,
     rdma_device: Annotated[str, typer.Option(help="RDMA ports, such as mlx5_0:1:3.")] = "",
     as_json: AsJson = False,
 ) -> None:

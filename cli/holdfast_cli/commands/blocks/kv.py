@@ -48,7 +48,7 @@ def put(
         size_option(
             "Create the space with this block size, such as 64KiB, if it is missing.",
             least=1,
-            names=["--block-size", "--block-bytes"],
+            names=["--block-size"],
         ),
     ] = None,
 ) -> None:

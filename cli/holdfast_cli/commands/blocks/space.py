@@ -33,7 +33,7 @@ BlockSize = Annotated[
     size_option(
         "Size of every block, such as 2MiB; at most 16 MiB for each data shard.",
         least=1,
-        names=["--block-size", "--block-bytes"],
+        names=["--block-size"],
     ),
 ]
 TimeToLive = Annotated[

@@ -36,7 +36,7 @@ Arena = Annotated[
         "Memory for blocks on each data node, such as 4GiB; a plain number is MiB. It must be "
         "a multiple of 16 MiB.",
         "MiB",
-        names=["--arena", "--arena-mib"],
+        names=["--arena"],
     ),
 ]
 Flash = Annotated[
@@ -45,7 +45,7 @@ Flash = Annotated[
         "Size of each data node's flash (SSD) file, such as 16GiB; a plain number is MiB; 0 "
         "means memory only, and no volumes.",
         "MiB",
-        names=["--flash", "--flash-mib"],
+        names=["--flash"],
         show_default="up to 8GiB, for volumes and durable spaces only",
     ),
 ]

@@ -59,9 +59,7 @@ _STATES = {
 def create(
     context: typer.Context,
     name: Name,
-    quota_mib: Annotated[
-        int, size_option(_QUOTA_HELP, "MiB", names=["--quota", "--limit-mib"])
-    ] = 0,
+    quota_mib: Annotated[int, size_option(_QUOTA_HELP, "MiB", names=["--quota"])] = 0,
     key_file: KeyFile = None,
     force: Overwrite = False,
 ) -> None:
@@ -118,13 +116,12 @@ def rotate_key(
 
 
 @app.command("quota")
-@app.command("limit", hidden=True)
 def quota(
     context: typer.Context,
     name: Name,
     quota_mib: Annotated[int, typer.Argument(help=_QUOTA_HELP, parser=size("MiB"), metavar="SIZE")],
 ) -> None:
-    """Set how much a tenant may store on each data node (alias: limit).
+    """Set how much a tenant may store on each data node.
 
     Cache blocks above a lowered quota are evicted as the tenant writes. Durable blocks stay.
 

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import (
     AfterValidator,
-    AliasChoices,
+    BaseModel,
     ConfigDict,
     Field,
     ValidationError,
@@ -20,7 +20,6 @@ from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast.rdma import all_ports_of
 from holdfast_kvstore.cluster.redundancy import AUTO, AUTOMATIC, Redundancy
 from holdfast_kvstore.settings.config_faults import config_faults
-from holdfast_kvstore.settings.config_section import AliasedModel
 
 Milliseconds = Annotated[int, Field(ge=1, le=600_000)]
 RetainSeconds = Annotated[int, Field(ge=0, le=RETAIN_S_MAX)]
@@ -37,7 +36,7 @@ def _check_ports(rdma_device: str) -> str:
 PortsOrMap = Annotated[str, AfterValidator(_check_ports)]
 
 
-class EngineSettings(AliasedModel):
+class EngineSettings(BaseModel):
     """The settings that every integration accepts. Unknown settings are refused."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
@@ -52,17 +51,13 @@ class EngineSettings(AliasedModel):
     """Instead of a key: a role as `TENANT/NAME`. The default is that of `connect`."""
     token_file: Path | None = None
     """The OIDC token for `role`. The default is that of `connect`."""
-    ca_file: Path | None = Field(
-        default=None, validation_alias=AliasChoices("ca_file", "authority")
-    )
+    ca_file: Path | None = None
     """The PEM certificate of the CA that signed the metadata nodes' certificates; enables TLS."""
     transport: Literal["auto", "tcp", "shm", "rdma"] = "auto"
     """How blocks are transferred, as for `holdfast.connect`."""
     rdma_device: PortsOrMap = ""
     """The RDMA ports to use, as for `holdfast.connect`."""
-    connections_per_node: int = Field(
-        default=2, ge=1, le=16, validation_alias=AliasChoices("connections_per_node", "lanes")
-    )
+    connections_per_node: int = Field(default=2, ge=1, le=16)
     """Connections to each data node."""
     space: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")] = "kv"
     """The prefix of the names of the spaces that this engine creates."""

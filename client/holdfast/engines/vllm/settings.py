@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from pydantic import AliasChoices, Field
+from pydantic import Field
 
 from holdfast.engines._core.hints import RETAIN_S_MAX
 from holdfast.engines._core.settings import CheckpointSettings, RetainSeconds
@@ -19,9 +19,7 @@ class VllmSettings(CheckpointSettings):
     ("sync"). "sync" needs vLLM 0.36, one worker and a model with only full attention; other
     engines use "async".
     """
-    load_policy: Literal["when_faster", "always"] = Field(
-        default="when_faster", validation_alias=AliasChoices("load_policy", "offer")
-    )
+    load_policy: Literal["when_faster", "always"] = "when_faster"
     """Whether a hit is loaded always, or only if that is expected to be faster than computing."""
     save: bool = True
     """Whether blocks are stored. False makes the cache read-only."""
