@@ -34,13 +34,15 @@ def test_idle_workers_go_first_and_then_the_largest(served):
             return facts["pid"]
 
     async def scenario():
-        workers.start()
+        workers.pool.start()
         idle = await call("idle")
         sizes = {"small": 110, "medium": 130, "large": 175}
         pids = {tenant: await call(tenant) for tenant in sizes}
         busy = {it: asyncio.create_task(call(it, stays=True)) for it in sizes}
         for tenant in ("large", "medium", "small"):
-            await call(tenant, sizes[tenant] - (workers._workers[tenant].memory_bytes() >> 20))
+            with workers.pool.lease(tenant) as worker:
+                held_mib = worker.memory_bytes() >> 20
+            await call(tenant, sizes[tenant] - held_mib)
         with pytest.raises(OutcomeUnknown, match="all tenants together"):
             await busy["large"]
         assert [await call(it) == pids[it] for it in sizes] == [True, True, False]
@@ -49,7 +51,7 @@ def test_idle_workers_go_first_and_then_the_largest(served):
     try:
         asyncio.run(scenario())
     finally:
-        workers.stop()
+        workers.pool.stop()
 
 
 def test_a_worker_that_responds_before_the_gateway_runs_again_has_not_crashed(served):
@@ -66,7 +68,7 @@ def test_a_worker_that_responds_before_the_gateway_runs_again_has_not_crashed(se
             assert closed.poll(120_000)
 
     async def call():
-        workers.start()
+        workers.pool.start()
         caller = Caller("tenant", served.key, "127.0.0.1")
         async with workers.call(caller, {"mib": 0, "stays": False}, b"") as (facts, _):
             return facts["pid"]
@@ -75,4 +77,4 @@ def test_a_worker_that_responds_before_the_gateway_runs_again_has_not_crashed(se
         with asyncio.Runner(loop_factory=LateLoop) as runner:
             assert runner.run(call()) == runner.run(call())
     finally:
-        workers.stop()
+        workers.pool.stop()

@@ -64,7 +64,7 @@ class IcebergGateway(HttpGateway):
         self.run_job(self._maintainer, 10)
         if self.upstream.token is not None:
             self.run_job(TopicTables(self, self._maintainer), 10)
-        self.run(self._workers.start, self._workers.stop)
+        self.run(self._workers.pool.start, self._workers.pool.stop)
         return super().listen()
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:

@@ -42,6 +42,11 @@ class CallSlots:
             self._free -= 1
             return True
 
+    def take(self, tenant: str, wait_s: float) -> bool:
+        """Waits up to `wait_s` for a slot, and returns whether it has taken one."""
+        with self._changed:
+            return self._changed.wait_for(lambda: self.try_take(tenant), wait_s)
+
     def give_back(self, tenant: str) -> None:
         with self._changed:
             self._changed.notify_all()
@@ -61,9 +66,8 @@ class CallSlots:
     @contextmanager
     def hold(self, tenant: str, wait_s: float = 0) -> Iterator[None]:
         """Holds a slot while the context is open. Raises Busy if none is free within `wait_s`."""
-        with self._changed:
-            if not self._changed.wait_for(lambda: self.try_take(tenant), wait_s):
-                raise self.refusal()
+        if not self.take(tenant, wait_s):
+            raise self.refusal()
         try:
             yield
         finally:

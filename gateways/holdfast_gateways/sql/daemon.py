@@ -27,8 +27,8 @@ from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_gateways.runtime.rpc.requests import parsed
 from holdfast_gateways.runtime.rpc.server import RpcGateway
 from holdfast_gateways.runtime.rpc.service import Call, Methods, Service
-from holdfast_gateways.sql.pool import WorkerPool
 from holdfast_gateways.sql.protocol import Job, QueryLimits
+from holdfast_gateways.sql.runner import CallRunner
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
 from holdfast_gateways.tables.topics.job import TopicTables
 from holdfast_kvstore.objects.access import split_token, token_of
@@ -89,7 +89,7 @@ class SqlGateway(RpcGateway):
         super().__init__(config, service)
         maintenance = maintenance or MaintenanceLimits(memory_bytes=limits.memory_bytes)
         self._maintainer = Maintainer(self.upstream, self.metrics, maintenance)
-        self._pool = WorkerPool(self.upstream, limits, self._maintainer)
+        self._runner = CallRunner(self.upstream, limits, self._maintainer)
         self._relays = Relays(self.upstream)
         self._actions = CallSlots(_ACTIONS_MAX)
         self.announcer, self.advertised = Announcer("sql", is_required=True), advertise
@@ -97,7 +97,7 @@ class SqlGateway(RpcGateway):
     def listen(self) -> str:
         self.run_job(self._maintainer, 10)
         self.run_job(TopicTables(self, self._maintainer), 10)
-        self.run(self._pool.start, self._pool.stop)
+        self.run(self._runner.start, self._runner.stop)
         return super().listen()
 
     def _reply(self, method: str, call: Call, bodies: Iterator[bytes]) -> bytes:
@@ -129,7 +129,7 @@ class SqlGateway(RpcGateway):
             flight.NO_SCHEMA_HEADER not in headers,
         )
         try:
-            replies = self._pool.run(job, bodies, context.is_active)
+            replies = self._runner.run(job, bodies, context.is_active)
             scanned_bytes = yield from _while_permitted(call.client.cluster, replies)
         except PermissionDenied as error:
             if action := error.details.get("refused_action"):  # The cluster audits other refusals.

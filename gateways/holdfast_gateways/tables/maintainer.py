@@ -22,7 +22,7 @@ from holdfast_gateways.runtime.config import Upstream
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.tables.commit_reports import TablePath
 from holdfast_gateways.tables.maintenance import maintain_table
-from holdfast_gateways.tables.passes import IDLE_S_MAX, Outcome, PassRunner, failure
+from holdfast_gateways.tables.passes import Outcome, PassRunner, failure
 from holdfast_gateways.tables.warehouse import Warehouse
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.jobs import Job
@@ -32,6 +32,7 @@ _TABLES_PER_TENANT_MAX = 10_000
 _REST_FACTOR = 4
 """Before its next pass, a table waits this many times as long as its last pass took."""
 _RETRIES_MAX = 5
+_WAIT_S_MAX = 120.0
 _LOG = structlog.get_logger("gateway")
 
 
@@ -89,7 +90,7 @@ class Maintainer(Job):
     def work(self) -> float:
         """Runs the next pass if one is due. Returns the seconds to wait before the next call."""
         with self._lock:
-            now_s, wait_s = time.monotonic(), IDLE_S_MAX
+            now_s, wait_s = time.monotonic(), _WAIT_S_MAX
             for tenant, tasks in self._tasks.items():  # noqa: B007
                 start_s, table = min((max(it.due_s, it.rested_s), at) for at, it in tasks.items())
                 if (wait_s := min(wait_s, start_s - now_s)) <= 0:
@@ -97,7 +98,6 @@ class Maintainer(Job):
                     task.due_s = math.inf
                     break
         if wait_s > 0:
-            self._runner.close_if_idle()
             return wait_s
         outcome = self._runner.run(tenant, task.key, table, lambda: self.is_stopping)
         if not self.is_stopping:

@@ -76,7 +76,7 @@ class VectorGateway(HttpGateway):
 
     def listen(self) -> str:
         self.keys.check()
-        self.run(self._workers.start, self._workers.stop)
+        self.run(self._workers.pool.start, self._workers.pool.stop)
         return super().listen()
 
     def common_headers(self) -> dict[str, str]:

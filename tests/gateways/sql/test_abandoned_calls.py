@@ -57,13 +57,13 @@ def ingest():
 
 
 def test_a_running_and_a_waiting_ingest(served, gateway, library, volume):
-    slots = gateway._pool._slots
+    slots = gateway._runner._slots
     with connection(gateway, served.key, volume.name) as start:
         running = start("DoPut", ingest())
         wait_for("a worker", lambda: slots.held_by(library.tenant), WAIT_S)
         with connection(gateway, served.key, volume.name) as start_other:
             waiting = start_other("DoPut", ingest())
-            wait_for("a second call", lambda: len(gateway._pool._changed._waiters) == 2, WAIT_S)
+            wait_for("a second call", lambda: len(slots._changed._waiters) == 1, WAIT_S)
         wait_for("the end of the waiting call", lambda: calls(gateway, "DoPut") == 1, WAIT_S)
         assert waiting.done() and not running.done()
     wait_for("the end of the running call", lambda: calls(gateway, "DoPut") == 2, WAIT_S)

@@ -34,7 +34,7 @@ def in_process(served, monkeypatch):
         Thread(target=server.serve, args=(theirs,)).start()
         return ours
 
-    monkeypatch.setattr(tenant_workers._Worker, "connect", connect)
+    monkeypatch.setattr(tenant_workers, "_connect", connect)
     yield
     server.clients.close()
 

@@ -52,7 +52,6 @@ class TopicTables(Job):
             # Log nothing: the announcer already logs problems with the token or the cluster.
             return _POLL_S if error.retryable else _REFUSED_S
         if topic is None:
-            self._runner.close_if_idle()
             return _POLL_S
         key_id = topic.table_progress.access_key
         outcome = self._pass(topic, key_id)

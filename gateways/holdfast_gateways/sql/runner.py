@@ -1,7 +1,7 @@
 """Runs each call in a worker process, which is killed to enforce limits and cancellation.
 
 DataFusion neither counts all its memory nor stops all its work when asked. A worker serves one
-call at a time, and only one tenant in its life. A fork server makes a new one in milliseconds.
+call at a time.
 """
 
 from __future__ import annotations
@@ -14,13 +14,12 @@ from dataclasses import asdict, replace
 from functools import partial
 from itertools import chain
 from multiprocessing.connection import Connection
-from threading import Condition, Event, Lock, Thread
-
-import structlog
+from threading import Event, Lock, Thread
 
 from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import Upstream
+from holdfast_gateways.runtime.process_pool import PoolLimits, ProcessPool, Worker
 from holdfast_gateways.sql import worker_directories
 from holdfast_gateways.sql.protocol import (
     ATTEMPTS,
@@ -36,15 +35,10 @@ from holdfast_gateways.sql.protocol import (
     send,
 )
 from holdfast_gateways.tables.maintainer import Maintainer
-from holdfast_gateways.tables.passes import TenantProcess
 from holdfast_kvstore.errors import from_wire
-from holdfast_kvstore.runtime.forking.client import preload
 
 _WORKER_MODULES = (__name__, "holdfast_gateways.sql.worker.main")
-_LOG = structlog.get_logger("gateway")
-_WATCH_S = 0.02
 _SWEEP_S = 2.0
-_EXIT_S = 5.0
 _REMOVAL_S = 15.0
 _REUSABLE_PART = 0.7
 """A worker is reused only if, after a call, it holds less than this share of its memory limit."""
@@ -52,13 +46,16 @@ _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
 _QUEUE_CHECK_S = 0.1
 _KEPT_BYTES_MAX = 8 << 20
-_STOPPED = "the gateway has stopped"
+_CRASHED = (
+    "the process that ran the statement has ended: an expression may be nested too deeply, or the "
+    "gateway's host may be out of memory"
+)
 
 
-def _work(upstream: Upstream, limits: QueryLimits, descriptor: int) -> None:
+def _work(upstream: Upstream, limits: QueryLimits, connection: Connection) -> None:
     from holdfast_gateways.sql.worker.main import serve  # Only workers import DataFusion.
 
-    serve(Connection(descriptor), upstream, limits)
+    serve(connection, upstream, limits)
 
 
 class _Call:
@@ -85,60 +82,33 @@ class _Call:
         return may_retry and self.is_repeatable
 
 
-class _Worker(TenantProcess):
-    def __init__(self, tenant: str, upstream: Upstream, limits: QueryLimits) -> None:
-        super().__init__(tenant, partial(_work, upstream, limits), _WORKER_MODULES)
-        self.since_s = time.monotonic()
-        self.killed_for: HoldfastError | None = None
-
-    def crash(self) -> Internal:
-        """Logs that the worker has exited unexpectedly, and returns the error for its call."""
-        self.process.has_exited(1)
-        _LOG.error("a worker ended", tenant=self.tenant, exit_code=self.process.poll())
-        return Internal(
-            "the process that ran the statement has ended: an expression may be nested too "
-            "deeply, or the gateway's host may be out of memory"
-        )
-
-    def kill_for(self, reason: HoldfastError) -> None:
-        self.killed_for = reason
-        self.process.kill()
-
-
-class WorkerPool:
+class CallRunner:
     """Keeps at most `queries_max` busy and as many idle workers. Thread-safe."""
 
     def __init__(self, upstream: Upstream, limits: QueryLimits, maintainer: Maintainer) -> None:
-        self._upstream = replace(upstream, token=None)
         self._maintainer = maintainer
         self._limits = limits
         self._slots = CallSlots(limits.queries_max)
-        self._changed = Condition()
-        self._idle: list[_Worker] = []
-        self._busy: dict[_Worker, _Call] = {}
-        self._living: set[_Worker] = set()
-        """The workers that have not exited yet. Even a killed one keeps its directory locked."""
+        reuse_bytes = limits.memory_bytes * _REUSABLE_PART
+        self._pool = ProcessPool(
+            partial(_work, replace(upstream, token=None), limits),
+            _WORKER_MODULES,
+            PoolLimits(
+                limits.memory_bytes, limits.queries_max, reuse_bytes=reuse_bytes, idle_s=_IDLE_S_MAX
+            ),
+        )
         self._removing = Lock()
         self._stopping = Event()
         self._is_probed = False
 
     def start(self) -> None:
-        preload(_WORKER_MODULES)
-        Thread(target=self._watch, name="sql-watchdog", daemon=True).start()
+        self._pool.start()
         Thread(target=self._sweep, name="sql-spill-sweeper", daemon=True).start()
 
     def stop(self) -> None:
         """Ends all workers, also those whose calls have outlasted the gateway's grace period."""
         self._stopping.set()
-        with self._changed:
-            idle, self._idle = self._idle, []
-            living = list(self._living)
-            for worker in self._busy:
-                worker.kill_for(Closed(_STOPPED))
-        for worker in idle:
-            worker.close()
-        for worker in living:
-            worker.process.has_exited(_EXIT_S)
+        self._pool.stop()
         self._remove_directories()
 
     def run(
@@ -172,7 +142,9 @@ class WorkerPool:
                             raise Closed("the call was cancelled")
                         send(worker.connection, DONE)
             except (EOFError, OSError):
-                raise worker.killed_for or worker.crash() from None
+                reason = worker.kill(Internal(_CRASHED))
+                is_too_large = isinstance(reason, QuotaExceeded)
+                raise out_of_memory(self._limits) if is_too_large else reason from None
         outcome = json.loads(frame[1])
         self._is_probed |= outcome["is_probed"]
         for table in outcome["committed"]:
@@ -182,47 +154,32 @@ class WorkerPool:
         return int(outcome["scanned_bytes"])
 
     @contextmanager
-    def _worker(self, job: Job, call: _Call) -> Iterator[_Worker]:
-        tenant = job.tenant
-        with self._changed:
-            end_s = time.monotonic() + _QUEUED_S_MAX
-            while not self._changed.wait_for(lambda: self._slots.try_take(tenant), _QUEUE_CHECK_S):
-                if not call.is_active():
-                    raise Closed("the call was cancelled")
-                if time.monotonic() > end_s:
-                    raise self._slots.refusal()
-            idle = [each for each in self._idle if each.tenant == tenant and not job.attempt]
-            worker = next((each for each in reversed(idle) if not each.process.has_exited()), None)
-            if worker is not None:
-                self._idle.remove(worker)
-        is_reusable = False
+    def _worker(self, job: Job, call: _Call) -> Iterator[Worker]:
+        end_s = time.monotonic() + _QUEUED_S_MAX
+        while not self._slots.take(job.tenant, _QUEUE_CHECK_S):
+            if not call.is_active():
+                raise Closed("the call was cancelled")
+            if time.monotonic() > end_s:
+                raise self._slots.refusal()
+        worker, check = None, partial(self._offence, call)
         try:
-            if worker is None:
-                worker = _Worker(tenant, self._upstream, self._limits)
-            with self._changed:
-                if worker not in self._living:
-                    self._living = {it for it in self._living if not it.process.has_exited()}
-                    self._living.add(worker)
-                if self._stopping.is_set():
-                    raise Closed(_STOPPED)
+            with self._pool.lease(job.tenant, check, must_be_new=job.attempt > 0) as worker:
                 call.start_s = call.start_s or time.monotonic()
-                self._busy[worker] = call
-            yield worker
-            is_reusable = worker.memory_bytes() < self._limits.memory_bytes * _REUSABLE_PART
+                yield worker
         finally:
-            with self._changed:
-                if worker is not None:
-                    self._busy.pop(worker, None)
-                    worker.since_s = time.monotonic()
-                    if is_reusable and worker.killed_for is None:
-                        self._idle.append(worker)
-                    else:
-                        worker.close()
-                self._slots.give_back(tenant)
-                self._changed.notify_all()
-            if worker is not None and worker.connection.closed:
-                worker.process.has_exited(_EXIT_S)
+            self._slots.give_back(job.tenant)
+            if worker is not None and worker.killed_for is not None:
+                worker.has_exited()  # Until then, it keeps its directory locked.
                 self._remove_directories()
+
+    def _offence(self, call: _Call) -> HoldfastError | None:
+        if not call.is_active():
+            return Closed("the call was cancelled")
+        if call.start_s and time.monotonic() - call.start_s > self._limits.time_s:
+            return DeadlineExceeded(
+                f"the statement ran for longer than the limit of {self._limits.time_s:g} s"
+            )
+        return None
 
     def _remove_directories(self) -> None:
         """Removes the directories of dead workers. Only one thread does so at a time, because a
@@ -236,27 +193,3 @@ class WorkerPool:
     def _sweep(self) -> None:
         while not self._stopping.wait(_SWEEP_S):
             self._remove_directories()
-
-    def _watch(self) -> None:
-        while not self._stopping.is_set():
-            with self._changed:
-                self._changed.wait(_WATCH_S if self._busy else 10 * _WATCH_S)
-                for worker, call in self._busy.items():
-                    if worker.killed_for is None and (reason := self._offence(worker, call)):
-                        worker.kill_for(reason)
-                while self._idle and (
-                    len(self._idle) > self._limits.queries_max
-                    or time.monotonic() - self._idle[0].since_s > _IDLE_S_MAX
-                ):
-                    self._idle.pop(0).close()
-
-    def _offence(self, worker: _Worker, call: _Call) -> HoldfastError | None:
-        if not call.is_active():
-            return Closed("the call was cancelled")
-        if time.monotonic() - call.start_s > self._limits.time_s:
-            return DeadlineExceeded(
-                f"the statement ran for longer than the limit of {self._limits.time_s:g} s"
-            )
-        if worker.memory_bytes() > self._limits.memory_bytes:
-            return out_of_memory(self._limits)
-        return None
