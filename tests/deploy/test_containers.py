@@ -198,18 +198,17 @@ def test_the_issuer_of_kubernetes_is_appended_to_those_of_the_settings(tmp_path)
     assert authority["configMap"]["name"] == "kube-root-ca.crt"
 
 
-def test_backups_can_be_left_out_for_an_image_that_lacks_them(tmp_path):
+def test_backups_can_be_left_out(tmp_path):
     for values, has_backups in (({}, True), ({"metanode": {"backups": False}}, False)):
         text = render(tmp_path, values)["ConfigMap", "hf-metanode"]["data"]["hf-metanode-0.toml"]
         assert ("backup" in tomllib.loads(text)) == has_backups
 
 
-@pytest.mark.parametrize(("tag", "later"), [("0.4.0", ["3", "4"]), ("0.3.0", [])])
-def test_initial_members_know_the_later_ones_unless_their_image_refuses_that(tmp_path, tag, later):
-    objects = render(tmp_path, {"metanode": {"ids": [1, 2, 3, 4, 5]}, "image": {"tag": tag}})
+def test_initial_members_know_the_later_ones(tmp_path):
+    objects = render(tmp_path, {"metanode": {"ids": [1, 2, 3, 4, 5]}})
     text = objects["ConfigMap", "hf-metanode"]["data"]["hf-metanode-0.toml"]
     joined = tomllib.loads(text)["cluster"].get("join", [])
-    assert [it.partition(".")[0].removeprefix("hf-metanode-") for it in joined] == later
+    assert [it.partition(".")[0].removeprefix("hf-metanode-") for it in joined] == ["3", "4"]
 
 
 def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):

@@ -129,24 +129,49 @@ def test_scaling_up_goes_with_an_upgrade_and_is_not_rolled_back(installed):
     assert installed.tags("metanode") == ["b"] * 5 and installed.stopped == []
 
 
+def released_chart(folder, commit):
+    archive = ["git", "archive", f"--output={folder}/old.tgz", f"{commit}:ops/helm"]
+    subprocess.run(archive, cwd=ROOT, check=True, timeout=WAIT_S)
+    return folder / "old.tgz"
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("server_side", ["true", "false"])
 def test_the_released_chart_is_upgraded_with_its_values(kubelet, tmp_path, server_side):
-    old = tmp_path / "old.tgz"
-    archive = ["git", "archive", f"--output={old}", "9e920c5d:ops/helm"]
-    subprocess.run(archive, cwd=ROOT, check=True, timeout=WAIT_S)
+    old = released_chart(tmp_path, "5eaaf4c0")
     values = VALUES | {"metanode": {}}
     values |= {"encryption": True, "gateways": {"s3": {"replicas": 1}, "sql": {"replicas": 1}}}
     kubelet.helm("install", old, "--wait", f"--server-side={server_side}", values=values)
     assert "datanode.flashMiB cannot" in kubelet.upgrade("datanode.flashMiB=64", status=1)
-    kubelet.upgrade("image.tag=b", "--wait")
+    hooks = kubelet.upgrade("image.tag=b", "--dry-run=server")
+    assert "name: hf-preflight-release\n" in hooks
+    assert "name: hf-preflight\n" in hooks  # The tag might name the old image.
+    kubelet.upgrade("image.tag=b", "--wait", "--no-hooks")  # No cluster runs in these pods.
     assert all_run(kubelet, "b") and kubelet.stopped == METANODES + DATANODES
-    assert (kubelet.folder / "preflight.log").exists()  # The tag might name the old image.
     assert not any("csi" in name for name in kubelet.containers)
     first, second = (kubelet.containers[name].created_s for name in METANODES[:2])
     assert second - first >= 9  # minReadySeconds is 10, and Kubernetes counts whole seconds.
     kubelet.helm("upgrade", CHART, "--set=image.tag=b", "--wait", values=values)
     assert kubelet.stopped == METANODES + DATANODES
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("commit", ["9e920c5d", "b771c80f"])
+def test_an_older_chart_is_upgraded_only_after_everything_has_stopped(kubelet, tmp_path, commit):
+    values = VALUES | {"metanode": {}}
+    kubelet.helm("install", released_chart(tmp_path, commit), "--wait", values=values)
+    before = contents(kubelet)
+    kubelet.upgrade("image.tag=b", status=1)
+    assert "From an older release" in kubelet.log("preflight")
+    assert contents(kubelet) == before
+    # This control plane has no garbage collector, so the pods are deleted by name.
+    for kinds in ("statefulset,deployment,daemonset", "replicaset,pod"):
+        selector = "--selector=app.kubernetes.io/instance=hf"
+        kubelet.kubernetes.kubectl("delete", kinds, "-n", kubelet.namespace, selector)
+    kubelet.overlaps.clear()
+    kubelet.stopped.clear()
+    kubelet.upgrade("image.tag=b", "--wait")
+    assert all_run(kubelet, "b") and kubelet.stopped == []
 
 
 def contents(kubelet):

@@ -1,4 +1,4 @@
-"""A cluster of release 0.3.0 is upgraded under load, and then loses a disk and a node.
+"""A cluster of release 0.4.0 is upgraded under load, and then loses a disk and a node.
 
 The tests run in order, on a node of their own.
 """
@@ -31,9 +31,7 @@ wait_until_empty(admin, node, 240)
 def released():
     with new_node("upgrade") as node:
         cluster = Cluster(node)
-        # These two cannot start in the pods of that release's chart.
-        gateways = VALUES["gateways"] | {it: {"replicas": 0} for it in ("iceberg", "vectors")}
-        cluster.install(VALUES | {"gateways": gateways}, RELEASE)
+        cluster.install(VALUES, RELEASE)
         cluster.install_driver()
         cluster.use(ROOT)
         yield cluster
@@ -82,19 +80,17 @@ def tags(cluster):
 def test_an_upgrade_replaces_one_node_at_a_time_and_fails_no_call(released, loads):
     assert tags(released) == {version_of(RELEASE)}
     upgrade, follow = example(CONTAINERS, "helm upgrade").replace("TAG", VERSION).splitlines()
-    mounters = released.pods("csi-mounter")
     with outages(released.node) as found:
-        released.shell(upgrade.replace("--wait", "--wait=legacy"), limit_s=900)
+        released.shell(upgrade, limit_s=900)
     assert tags(released) == {VERSION}
     log = released.shell(follow.replace("--follow", ""))
     assert [it for it in found if it] == [[it] for it in NODES], log
     released.client.run("holdfast", "member", "raise-level")
     check(loads)
-    assert released.pods("csi-mounter") == mounters  # That release cannot hand its mounts over.
     released.shell(example(CONTAINERS, "helm test").splitlines()[-1])
 
 
-def test_a_new_pod_gets_its_mount_from_the_mounter_of_the_release(released):
+def test_a_new_pod_gets_its_mount(released):
     workspace = Workspace(released.node)
     workspace.claim("work", redundancy="mirror:2")  # A later test leaves two data nodes.
     pod = workspace.pod("agent", "work", fsGroup=2000)

@@ -30,7 +30,7 @@ metanode:
   bootstrapCount: 3
   storage: 20Gi
   storageClassName: ""
-  # Takes scheduled backups onto the leader's volume. An image of 0.2.0 needs false.
+  # Takes scheduled backups onto the leader's volume.
   backups: true
   # How long a node must have been ready before a rollout stops the next one.
   minReadySeconds: 10

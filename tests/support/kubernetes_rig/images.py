@@ -28,7 +28,7 @@ from tests.support.deploy.containerfile import Stage, run
 from tests.support.source_files import ROOT
 
 CACHE = (ROOT / "build").resolve() / "kubernetes"
-RELEASE = ROOT / "build/release-b771c80f"
+RELEASE = ROOT / "build/release-5eaaf4c0"
 HOLDFAST = "localhost/holdfast"
 """Its tags are the versions of this checkout and of RELEASE, and `next` for this checkout again."""
 AGENT = "localhost/agent:1"

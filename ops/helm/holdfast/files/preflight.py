@@ -25,6 +25,12 @@ SCRATCH = Path("/run/holdfast")
 DEADLINE_S = 30.0
 DUAL_STACK = ("grpc", "sql", "site")
 """The gateways that also accept IPv4 when they listen on [::]."""
+VERSION_MIN, LEVEL_MIN = (0, 4), 10
+"""What a rolling upgrade starts from."""
+STOP_EVERYTHING = (
+    "A rolling upgrade needs release 0.4.0 or later at feature level 10. For any other cluster, "
+    'see "From an older release" in docs/operations/containers.md.'
+)
 METRICS_HOSTS = ("0.0.0.0", "[::]", "127.0.0.1", "[::1]", "localhost")
 
 
@@ -85,18 +91,48 @@ def still_needed(status: meta_pb2.StatusReply, ids: list[int], pods: list[str]) 
             yield f"datanode.replicas: {pod} is in use; run `holdfast node drain {node.id}` first"
 
 
+def too_old(status: meta_pb2.StatusReply) -> Iterator[str]:
+    """Names what cannot serve beside this release. The level speaks for the metadata nodes."""
+    if status.level < LEVEL_MIN:
+        advice = ": run `holdfast member raise-level`" if status.level_max >= LEVEL_MIN else ""
+        yield f"the cluster has feature level {status.level}{advice}"
+    for node in status.nodes:
+        version = tuple(int(part) for part in node.load.version.split(".")[:2] if part)
+        if node.HasField("load") and version < VERSION_MIN:
+            yield f"data node {node.id} runs {node.load.version or 'a release before 0.3.0'}"
+
+
+def read_status(address: str) -> meta_pb2.StatusReply:
+    """Raises HoldfastError."""
+    secret, tls = f"file:{SECRETS}/secret", Tls(SECRETS / "ca.pem")
+    with AdminClient(address, secret, DEADLINE_S, tls) as admin:
+        return admin.status()
+
+
+def check_release(address: str) -> None:
+    """Exits unless the cluster can be upgraded while it serves."""
+    try:
+        reasons = list(too_old(read_status(address)))
+    except HoldfastError as error:
+        reasons = [f"the cluster's release is unknown: {error.message}"]
+    if reasons:
+        sys.exit("\n".join([*reasons, STOP_EVERYTHING]))
+
+
 def main(plan: dict[str, Any]) -> None:
     """Raises HoldfastError, or exits, if the upgrade must not go ahead."""
+    if plan.get("is_new_release"):
+        check_release(plan["address"])
+        return
     for component, text in plan["configs"].items():
         (path := SCRATCH / f"{component}.settings").write_text(text, encoding="utf-8")
         import_module(f"holdfast_{component}.config").load_config(path)
     for gateway in plan["gateways"]:
         check_gateway(**gateway)
     if plan["ids"] or plan["pods"]:
-        secret, tls = f"file:{SECRETS}/secret", Tls(SECRETS / "ca.pem")
-        with AdminClient(plan["address"], secret, DEADLINE_S, tls) as admin:
-            if reasons := list(still_needed(admin.status(), plan["ids"], plan["pods"])):
-                sys.exit("\n".join(reasons))
+        status = read_status(plan["address"])
+        if reasons := list(still_needed(status, plan["ids"], plan["pods"])):
+            sys.exit("\n".join(reasons))
 
 
 if __name__ == "__main__":

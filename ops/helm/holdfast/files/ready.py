@@ -20,8 +20,5 @@ with grpc.secure_channel("localhost:7300", credentials, options) as channel:
     try:
         reply = check(health_pb2.HealthCheckRequest(service="caught-up"), timeout=5)
     except grpc.RpcError as error:
-        if error.code() != grpc.StatusCode.NOT_FOUND:
-            sys.exit(error.details())
-        # A node from before 0.3.0 only tells whether it knows a leader.
-        reply = check(health_pb2.HealthCheckRequest(), timeout=5)
+        sys.exit(error.details())
 sys.exit(reply.status != health_pb2.HealthCheckResponse.SERVING)

@@ -23,13 +23,11 @@
 {{- $issuers := append (dig "identity" "issuers" list $shared) $own }}
 {{- $shared = mergeOverwrite $shared (dict "identity" (dict "issuers" $issuers)) }}
 {{- end }}
-{{- /* Emptied initial members must ask the later ones too. Earlier releases refuse that setting. */}}
+{{- /* Emptied initial members must ask the later ones too. */}}
 {{- $later := list }}
-{{- if not (regexMatch "^v?0\\.[0-3]\\." (toString (.Values.image.tag | default ""))) }}
 {{- range $ordinal, $id := $values.ids }}
 {{- if gt (int $id) (len $members) }}
 {{- $later = append $later (printf "%s-%d.%s:7300" $name $ordinal $host) }}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- $checksum := list $values.settings .Values.encryption $issuer $shared.backup | toJson | sha256sum }}

@@ -102,6 +102,20 @@ spec:
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* A new release is rolled out only if the nodes that run can serve beside it. */}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "holdfast.name" (list . "metanode")) }}
+{{- if ne (dig "metadata" "labels" "app.kubernetes.io/version" .Chart.AppVersion $installed) .Chart.AppVersion }}
+{{- $isRunning := false }}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+{{- $isRunning = or $isRunning (regexMatch (printf `^%s-(meta|data)node-\d+$` $.Release.Name) .metadata.name) }}
+{{- end }}
+{{- if $isRunning }}
+---
+{{ include "holdfast.hook" (list . "preflight-release" "pre-upgrade") }}
+  {{- $check := dict "is_new_release" true "address" (include "holdfast.members" .) }}
+  {{- include "holdfast.scriptPod" (list . "preflight" (toJson $check)) | nindent 2 }}
+{{- end }}
+{{- end }}
 {{- if values $plan | compact }}
 {{- $_ := set $plan "address" (include "holdfast.members" .) }}
 ---

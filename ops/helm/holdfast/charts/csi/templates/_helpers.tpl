@@ -67,15 +67,18 @@ args:
 {{- end }}
 
 {{/*
-Takes the root context. It is empty if the mounters are left to the operator, or if one of release
-0.3.0 or earlier runs, whose mounts would end with it.
+Takes the root context. It is empty if the mounters are left to the operator, or if one runs without a
+handover, whose mounts would end with it.
 */}}
 {{- define "csi.mayReplaceMounters" -}}
 {{- $may := and .Values.mounter.rollingUpdate .Values.mounter.handoverSeconds }}
 {{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
 {{- $labels := .metadata.labels | default dict }}
 {{- if and (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (eq (get $labels "app.kubernetes.io/component") "csi-mounter") }}
-{{- if not (regexMatch "--handover=[1-9]" (join " " (first .spec.containers).args)) }}
+{{- $arguments := join " " (first .spec.containers).args }}
+{{- if not (contains "--handover=" $arguments) }}
+{{- fail (printf "the mounter %s is older than 0.4.0: drain its node, and delete the pod" .metadata.name) }}
+{{- else if not (regexMatch "--handover=[1-9]" $arguments) }}
 {{- $may = false }}
 {{- end }}
 {{- end }}
