@@ -35,12 +35,10 @@ from holdfast.errors import (
     NotFound,
     PermissionDenied,
     Unavailable,
-    VersionSkew,
 )
 from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_kvstore.cluster.native_map import install_map, install_node_ca
-from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.reasons import Reason
@@ -192,8 +190,6 @@ class Session:
         self.check_usable()
         request.knows_durable = True
         reply = self.metadata.change(OPEN_SPACE, request, self._metadata_s)
-        if request.storage_class == DURABLE != reply.space.storage_class:
-            raise VersionSkew("durable spaces on the metadata nodes", "level 4", "an older build")
         fault_tolerance = (
             FaultTolerance.read(reply.survival) if reply.HasField("survival") else None
         )
@@ -212,7 +208,7 @@ class Session:
         Calls on a space that was deleted, or deleted and recreated, fail from then on."""
         request = pb.OpenSpaceRequest(
             number=binding.number,
-            name=binding.name,  # Older metadata nodes ignore the number.
+            name=binding.name,  # For the audit record of a refusal.
             knows_durable=True,
         )
         try:
@@ -229,13 +225,6 @@ class Session:
             # The client's role has lost access to this space, but may regain it.
             binding.failure = PermissionDenied(error.message)
             return _DENIED_S
-        if reply.space.number != binding.number:  # An older metadata node looked up the name.
-            why = (
-                f"space {binding.name!r} was deleted and recreated (number {binding.number}, "
-                f"now {reply.space.number}): open it again with Cluster.space"
-            )
-            self._drop(binding, why)
-            raise NotFound(why)
         self._bind(binding, reply.ticket.bytes)
         return reply.ticket.lifetime_ms / 1000
 

@@ -24,7 +24,6 @@ from holdfast.errors import (
     HoldfastError,
     InvalidArgument,
     Unavailable,
-    Unsupported,
 )
 from holdfast_kvstore.checks import check_deadline, check_integer, check_text
 from holdfast_kvstore.errors import from_wire
@@ -242,8 +241,10 @@ class _Call:
         command = flight.pack("CommandStatementQuery", query)
         if parameters:
             row = _row_of(parameters)
-            if info := self._start_bound(channel, sql, row):
-                return info
+            if row.nbytes <= _BOUND_BYTES_MAX:  # One request takes the statement and its row.
+                stream = b"".join([row.schema.serialize(), row.serialize()])
+                bound = pb.CommandBoundStatement(query=sql, parameters=stream)
+                return self._info(channel, flight.pack(flight.BOUND_STATEMENT, bound))
             body = flight.pack("ActionCreatePreparedStatementRequest", query)
             action = pb.Action(type="CreatePreparedStatement", body=body)
             (reply,) = self._call(channel, "DoAction", [action])
@@ -253,22 +254,6 @@ class _Call:
             (reply,) = self._call(channel, "DoPut", messages)
             command = _prepared_query(pb.PutResult.FromString(reply).app_metadata)
         return self._info(channel, command)
-
-    def _start_bound(
-        self, channel: grpc.Channel, sql: str, row: pa.RecordBatch
-    ) -> pb.FlightInfo | None:
-        """Sends the statement and its parameters in one request. Returns None if they are too large
-        or the gateway is too old, and the caller must then use a prepared statement."""
-        if row.nbytes > _BOUND_BYTES_MAX:
-            return None
-        stream = b"".join([row.schema.serialize(), row.serialize()])
-        command = pb.CommandBoundStatement(query=sql, parameters=stream)
-        try:
-            return self._info(channel, flight.pack(flight.BOUND_STATEMENT, command))
-        except Unsupported as error:
-            if flight.BOUND_STATEMENT not in error.message:
-                raise
-            return None  # The gateway is of an earlier release.
 
     def _info(self, channel: grpc.Channel, command: bytes) -> pb.FlightInfo:
         (reply,) = self._call(channel, "GetFlightInfo", [_descriptor(command)])

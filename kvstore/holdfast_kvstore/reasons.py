@@ -110,7 +110,7 @@ _OWN_DETAILS = {
     Reason.WAIT: ("route", "wait"),
     Reason.WORKER_ENDED: ("worker", "ended"),
 }
-"""The reasons that older releases expect under keys of their own, instead of under "reason"."""
+"""The reasons that 0.4.0 expects under keys of their own, instead of under "reason"."""
 _BY_DETAIL = {reason.detail: reason for reason in Reason}
 ROUTES = frozenset((Reason.ADOPT, Reason.MOVED, Reason.WAIT))
 """The reasons after which a client resends an operation on a shared volume."""

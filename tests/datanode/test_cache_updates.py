@@ -124,10 +124,8 @@ def test_a_lost_reply_a_restart_and_a_new_leader_count_nothing_twice(rig):
     assert rig.leader.sampled_s(rig.now_s) == 3
 
 
-def test_an_earlier_release_neither_gets_nor_sends_anything(rig):
+def test_a_node_without_counts_sends_nothing(rig):
     assert not any(rig.beat({}, node=2) for _ in range(3))
-    rig.term = 0
-    assert not any(rig.beat(stats(it)) for it in range(3))
 
 
 def test_updates_are_small_and_rare_and_still_cover_every_tenant(rig):

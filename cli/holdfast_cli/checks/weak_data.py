@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from holdfast import AdminClient
-from holdfast.errors import Unsupported
 from holdfast_cli.checks.finding import Finding, note, problem
 from holdfast_cli.output.console import counted
 from holdfast_proto.reencoding_pb2 import WeakData
@@ -12,10 +11,7 @@ from holdfast_proto.reencoding_pb2 import WeakData
 def check_weak_data(admin: AdminClient) -> list[Finding]:
     """Returns a finding for each volume, topic or cache space that is being re-encoded, or has
     less redundancy than the cluster could give it."""
-    try:
-        found = admin.weak_data()
-    except Unsupported:  # The metadata nodes run an earlier release.
-        return []
+    found = admin.weak_data()
     findings = []
     for each in found.items:
         subject = f"{each.kind} {each.name} of tenant {each.tenant}"

@@ -7,7 +7,6 @@ from functools import partial
 
 from holdfast.errors import HoldfastError, SpaceMismatch
 from holdfast_kvstore.cluster.redundancy import Redundancy
-from holdfast_kvstore.cluster.spaces import CACHE
 from holdfast_kvstore.existing import check_same
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.meta_pb2 import SpaceInfo
@@ -72,8 +71,8 @@ class SpaceBinding:
 
     @property
     def storage_class(self) -> str:
-        """Either "cache" or "durable". Older metadata nodes omit it, as they have only caches."""
-        return self.info.storage_class or CACHE
+        """Either "cache" or "durable"."""
+        return self.info.storage_class
 
     @property
     def redundancy(self) -> Redundancy:

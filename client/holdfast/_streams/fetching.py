@@ -231,7 +231,7 @@ def _ask(
         began_s, left_s = now_s(), max(0.0, end_s - monotonic())
         request.wait_ms = min(round(1000 * left_s), limits.FETCH_WAIT_MS_MAX)
         reply = namespace.call(methods.FETCH, request)
-        # The loop is needed because metadata nodes of an earlier release wait one second at most.
+        # The loop is needed because a metadata node waits `FETCH_WAIT_MS_MAX` at most.
         is_over = monotonic() > end_s - _EARLY_S
         if is_over or any(it.segments or it.HasField("error") for it in reply.items):
             namespace.slice_leases.grace_s = reply.grace_ms / 1000

@@ -18,7 +18,7 @@ from holdfast._streams.values import (
     info_of,
 )
 from holdfast._volumes.namespace import Namespace
-from holdfast._volumes.reencoding import check_redundancy_taken, set_redundancy
+from holdfast._volumes.reencoding import set_redundancy
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSkew
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.metadata.calls import Method
@@ -35,6 +35,7 @@ from holdfast_kvstore.streams.limits import (
     is_topic_name,
 )
 from holdfast_kvstore.streams.settings import SETTINGS, check_settings, given
+from holdfast_kvstore.version import VERSION
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
@@ -276,7 +277,7 @@ class Streams:
         check_group_name(group)
         behind_all_topics = pb.TopicQuery(group=group, start_after="~", as_member=as_member)
         page = self._namespace.call(methods.LIST_OFFSETS, behind_all_topics)
-        return tuple(page.readable) or ("*",)  # An earlier release leaves `readable` empty.
+        return tuple(page.readable)
 
     def check_can_commit(self, group: str, topics: Iterable[str]) -> None:
         """Raises QuotaExceeded if the tenant's metadata limit would refuse the group's offsets."""
@@ -345,17 +346,12 @@ class Streams:
 
 
 def _confirmed(topic: pb.TopicRecord, request: pb.TopicRequest) -> TopicInfo:
-    """Returns the topic's info. Raises VersionSkew if an older metadata node ignored a setting."""
-    info, asked = info_of(topic), given(request.settings)
-    check_redundancy_taken(request.redundancy, topic)
-    if request.HasField("audit") and request.audit != info.audit:
-        raise VersionSkew("the audit level of topics on metadata nodes", "level 9", "an older one")
-    for name in asked:
-        if getattr(info, name) != asked[name]:
-            level = SETTINGS[name].level
-            raise VersionSkew(
-                f"{name} of topics on metadata nodes", f"level {level}", "an older one"
-            )
+    """Returns the topic's info. Raises VersionSkew if a metadata node of 0.4.0 has ignored a
+    setting that is new since."""
+    info = info_of(topic)
+    for name, value in given(request.settings).items():
+        if getattr(info, name) != value:
+            raise VersionSkew(f"{name} of topics on metadata nodes", VERSION, "0.4.0")
     return info
 
 

@@ -245,7 +245,7 @@ class VectorIndex:
     def optimize(self) -> None:
         """Does the background work now: compacts, indexes and removes expired versions.
 
-        It also quantizes an index of an earlier release, so upgrade its other clients first.
+        It also quantizes an index that 0.2.0 has built.
         """
         self._store.optimize(fully=True)
         self._store.clean()

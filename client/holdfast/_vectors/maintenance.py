@@ -37,8 +37,7 @@ _QUANTIZED_DIMENSION_MIN = 32
 
 
 def _index_type(version: Version, *, fully: bool) -> str:
-    """Returns the index type to build. An existing index keeps its type unless `fully` is set,
-    because clients of earlier releases do not re-rank the results of a quantized index."""
+    """Returns the index type to build. An existing index keeps its type unless `fully` is set."""
     if version.indexes and not fully:
         return "IVF_RQ" if version.indexes[0].index_type == "IVF_RQ" else "IVF_FLAT"
     dimension = version.mount.info.dimension

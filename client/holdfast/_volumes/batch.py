@@ -113,11 +113,7 @@ class VolumeBatch:
         outcomes = self._namespace.read_all(
             [ns.ReadOperation(kind=kind, volume=self._id, path=p, to_write=to_write) for p in paths]
         )
-        resolved = converted(outcomes, lambda result: result.entry.path)
-        # Metadata nodes of an earlier release do not know the operation, and follow no links.
-        pairs = zip(paths, resolved, strict=True)
-        found = [path if isinstance(it, InvalidArgument) else it for path, it in pairs]
-        return _finished(found, return_exceptions)
+        return _finished(converted(outcomes, lambda result: result.entry.path), return_exceptions)
 
     def copy(
         self, pairs: Iterable[tuple[str, str]], *, return_exceptions: bool = False

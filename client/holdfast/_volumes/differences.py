@@ -23,7 +23,6 @@ from holdfast.errors import (
     InvalidArgument,
     MergeConflict,
     Unavailable,
-    VersionSkew,
 )
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.limits import SELECTED_PATHS_MAX
@@ -237,8 +236,6 @@ def _run_merge(namespace: Namespace, request: ns.MergeRequest) -> tuple[int, dic
     while True:
         try:
             outcome = namespace.change(methods.MERGE_VOLUME, request)
-        except VersionSkew:
-            raise VersionSkew("merges on the metadata nodes", "level 10", "an older one") from None
         except Unavailable as error:  # The merge may have timed out behind other merges.
             if error.reason is not Reason.NOT_APPLIED or monotonic() > end_s:
                 raise

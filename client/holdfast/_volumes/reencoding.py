@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from holdfast.errors import VersionSkew
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_proto import namespace_pb2 as ns
@@ -47,9 +46,3 @@ def set_redundancy(
     if redundancy is not None:
         check_text("redundancy", redundancy)
         request.redundancy = str(Redundancy.parse(redundancy))
-
-
-def check_redundancy_taken(asked: str, owner: ns.VolumeRecord | pb.TopicRecord) -> None:
-    """Raises VersionSkew if a metadata node of an earlier release has ignored the redundancy."""
-    if asked not in ("", owner.redundancy):
-        raise VersionSkew("changes of redundancy on metadata nodes", "level 9", "an older one")

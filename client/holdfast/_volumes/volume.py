@@ -22,7 +22,7 @@ from holdfast._volumes.objects.objects import Objects
 from holdfast._volumes.operations import Attributes, write_operation
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.prefetch import Prefetch, PrefetchReport
-from holdfast._volumes.reencoding import check_redundancy_taken, set_redundancy
+from holdfast._volumes.reencoding import set_redundancy
 from holdfast._volumes.undelete import Select, undelete, unix_ns, wait_for_sweep
 from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
@@ -215,9 +215,7 @@ class Volume(Listings):
         )
         set_audit_level(request, audit)
         set_redundancy(request, redundancy, force)
-        record = self._change(methods.UPDATE_VOLUME, request)
-        check_redundancy_taken(request.redundancy, record)
-        return self._noted(record)
+        return self._noted(self._change(methods.UPDATE_VOLUME, request))
 
     def _noted(self, record: ns.VolumeRecord) -> VolumeInfo:
         self._record.redundancy = record.redundancy

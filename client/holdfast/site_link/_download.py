@@ -75,7 +75,7 @@ class Download:
         wanted, size, window = self._wanted.popleft(), self._chunk_bytes, self._peer.window
         offset = wanted.start % size
         nbytes = min(len(wanted), size - offset) if offset else len(wanted)
-        grant = window.acquire(self._flow, nbytes, 1 if self._peer.serves_ranges else size)
+        grant = window.acquire(self._flow, nbytes)
         asked = wanted[: grant.nbytes // size * size or grant.nbytes]
         if rest := wanted[len(asked) :]:
             self._wanted.appendleft(rest)

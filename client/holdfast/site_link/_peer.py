@@ -104,7 +104,7 @@ class Peer:
         self.window = Window()
         self.downloads = ThreadPoolExecutor(CALLS_MAX, f"holdfast-fetch-{info.name}")
         """Runs the fetch calls that `window` has admitted."""
-        self.serves_ranges = False
+        self._is_too_old = False
         self.local_version = 0
         self.has_refused = False
         """Whether this site has refused some of the peer's volumes, or the peer no longer lists
@@ -138,16 +138,17 @@ class Peer:
         self.downloads.shutdown(wait=False)
 
     def call(self, call: pb.SiteCall, deadline_s: float = CALL_S) -> pb.SiteReply:
+        self.check_release()
         return self._control.call(call, deadline_s)
 
     def bulk_call(self, call: pb.SiteCall, deadline_s: float = _BULK_S) -> pb.SiteReply:
+        self.check_release()
         return self._bulk[next(self._turn) % len(self._bulk)].call(call, deadline_s)
 
     def granted_call(self, call: pb.SiteCall, grant: Grant) -> pb.SiteReply:
         """Fetches chunks or rows under a grant, and reports the outcome to the window."""
-        # The reply may exceed the grant, because a single row can be large and a home site of
-        # release 0.3.0 chooses the page size itself.
-        least_bytes = PAGE_BYTES_MAX if call.HasField("rows") else grant.unit_bytes
+        # The reply may exceed the grant, because a single row can be large.
+        least_bytes = PAGE_BYTES_MAX if call.HasField("rows") else 0
         try:
             reply = self.bulk_call(call, _GRANTED_S + least_bytes / _BYTES_PER_S_MIN)
         except Unavailable as error:
@@ -167,6 +168,16 @@ class Peer:
         status.is_cut_off = not status.is_up and now_s() - self._heard_at_s > _READ_LEASE_S
         return status
 
+    def check_release(self) -> None:
+        """Raises Unavailable if the last poll found a site that is too old for this one. The link
+        then counts as cut in both directions, until that site is upgraded."""
+        if self._is_too_old:
+            raise Unavailable(
+                f"site {self.info.name!r} runs a release before 0.4.0, or has a feature level "
+                "below 10: upgrade it, and run `holdfast member raise-level` there",
+                reason=Reason.LINK_FAILED,
+            )
+
     def check_reachable(self) -> None:
         """Raises Unavailable if polls have been failing for as long as a read lease lasts."""
         status = self.status()
@@ -185,37 +196,37 @@ class Peer:
     def _poll(self) -> None:
         """Polls the peer. Only this loop sets read leases, so no late reply can revive one."""
         poll, directory, deadline_s = pb.Poll(), pb.Directory(), _POLL_S
-        fetched_at_s = now_s()
         while not self._closed.is_set():
             began_s = now_s()
             asked = pb.PeerDirectory(
                 asked_at_ms=self._local.now_ms(), asked_at_version=self.local_version
             )
             try:
-                reply = self.call(pb.SiteCall(poll=poll, holder=self.holder), deadline_s).poll
+                call = pb.SiteCall(poll=poll, holder=self.holder)
+                reply = self._control.call(call, deadline_s).poll
+                # A gateway sets the first flag since 0.4.0, and a site the second at level 10.
+                self._is_too_old = not reply.serves_ranges or (
+                    reply.HasField("directory") and not reply.directory.confirms_purges
+                )
+                self.check_release()
             except HoldfastError as error:
                 self._note(error.message, began_s)
                 if self._failures[0] >= _LOST_POLLS:
                     deadline_s = _next_deadline_s(began_s)
-                self._closed.wait(_RETRY_S)
+                self._closed.wait(_REFUSED_RETRY_S if self._is_too_old else _RETRY_S)
                 continue
-            deadline_s, self.serves_ranges = _next_deadline_s(began_s), reply.serves_ranges
+            deadline_s = _next_deadline_s(began_s)
             self._leases = (frozenset(reply.held), began_s + _READ_LEASE_S)
             self._heard_at_s = now_s()
             self._note("", began_s)
             if reply.HasField("directory"):
-                directory, fetched_at_s = reply.directory, now_s()
+                directory = reply.directory
                 self._on_directory(self.info.name, directory)
             poll = pb.Poll(
                 directory_version=directory.version,
                 lease_changes=reply.lease_changes,
                 released=reply.recalled,
             )
-            # Fetch the whole directory again, because a home site below feature level 10 does not
-            # change the directory's version when it unshares a volume by force.
-            is_old = now_s() - fetched_at_s > _REFUSED_RETRY_S
-            if self.has_refused and is_old and not directory.confirms_purges:
-                poll.directory_version = 0
             self._merge_if_due(directory, asked)
 
     def _merge_if_due(self, directory: pb.Directory, asked: pb.PeerDirectory) -> None:

@@ -235,6 +235,9 @@ class SiteLink:
 
     def _call(self, call: pb.SiteCall) -> pb.SiteReply:
         """Handles a call from another site, after the metadata nodes have authorized it."""
+        for peer in self._peers.values():
+            if peer.info.certificate == call.certificate:
+                peer.check_release()
         kind, data = call.WhichOneof("call"), call.push.data
         if kind == "push":
             call.push.data = b""

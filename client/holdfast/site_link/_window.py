@@ -42,7 +42,6 @@ class Grant:
     flow: Flow
     nbytes: int
     """The bytes that the flow asks for. Once the grant is given, the bytes that it may fetch."""
-    unit_bytes: int
     is_sequential: bool
     given: Event = field(default_factory=Event)
     given_at_s: float = 0.0
@@ -67,18 +66,15 @@ class Window:
         self._turns: dict[str, tuple[float, int]] = {}
         """The time of each tenant's last grant, and the number of its grants."""
 
-    def acquire(
-        self, flow: Flow, wanted_bytes: int, unit_bytes: int = 1, *, is_sequential: bool = False
-    ) -> Grant:
+    def acquire(self, flow: Flow, wanted_bytes: int, *, is_sequential: bool = False) -> Grant:
         """Waits for the flow's turn, and returns a grant, which the caller must `release`.
 
         Args:
             flow: The flow that makes the call.
             wanted_bytes: The most that the call could ask for.
-            unit_bytes: The least that the call can ask for.
             is_sequential: The flow makes one call at a time, which may get all the free room.
         """
-        grant = Grant(flow, wanted_bytes, unit_bytes, is_sequential)
+        grant = Grant(flow, wanted_bytes, is_sequential)
         with self._lock:
             self._expire_size()
             self._waiting.append(grant)
@@ -130,25 +126,16 @@ class Window:
 
     def _dispatch(self) -> None:
         while len(self._running) < CALLS_MAX:
-            # A home site of release 0.3.0 sends only whole chunks. A chunk that is larger than the
-            # window counts as filling it exactly.
             size = self._size_bytes
-            free_bytes = size - sum(
-                size if it.unit_bytes > size else it.nbytes for it in self._running
-            )
-            has_large = any(grant.unit_bytes > size for grant in self._running)
+            free_bytes = size - sum(grant.nbytes for grant in self._running)
             is_shared = len({grant.flow for grant in self._running}) > 1
             calls_max = _FLOW_CALLS_MAX if free_bytes > 0 or is_shared else 1
-            ready = [
-                grant
-                for grant in self._waiting
-                if grant.flow.calls < calls_max and not (has_large and grant.unit_bytes > size)
-            ]
+            ready = [grant for grant in self._waiting if grant.flow.calls < calls_max]
             if not ready or free_bytes <= -_RESERVE * size:
                 return
             grant = self._next_of(ready)
             share = max(size // _CALLS_PER_WINDOW, free_bytes * grant.is_sequential)
-            share = min(max(share, CALL_BYTES_MIN, grant.unit_bytes), CALL_BYTES_MAX)
+            share = min(max(share, CALL_BYTES_MIN), CALL_BYTES_MAX)
             grant.nbytes = min(grant.nbytes, share)
             grant.given_at_s, grant.delivered_before = self._clock(), self._delivered_bytes
             grant.flow.calls += 1

@@ -43,7 +43,7 @@ class CacheUpdates:
         return self._update
 
     def delivered(self, term: int, now_s: float) -> None:
-        """Records that the leader of `term` got a heartbeat. Earlier releases report term 0."""
+        """Records that the leader of `term` got a heartbeat."""
         self._update = None
         if term != self._term:
             self._term, self._unsent = term, RecentCounts()

@@ -386,8 +386,7 @@ class Membership:
             self._join_again(self.identity, self._description)
             self._beat.set()  # The node counts as down until its next heartbeat.
         else:
-            lease_s = reply.lease_ms / 1000 or _SILENT_INTERVALS * self._interval_s
-            self._on_heard(sent_s, lease_s, reply.epoch)
+            self._on_heard(sent_s, reply.lease_ms / 1000, reply.epoch)
             view.shares.apply_totals(reply.demands)
         self._check_watch(view, reply)
 

@@ -13,11 +13,7 @@ _INTERVAL_S = 0.5
 
 
 class LagFile(Job):
-    """Maintains a file that exists while the node has not caught up, and that gives the reason.
-
-    Earlier releases never write the file. So a readiness probe that tests for its absence works
-    with them too.
-    """
+    """Maintains a file that exists while the node has not caught up, and that gives the reason."""
 
     name = "lag"
 

@@ -98,11 +98,7 @@ def renew_copies(point: MountPoint, label: str, renewable: set[int]) -> None:
     guards = {it.device for it in here if it.source == GUARD}
 
     def stale(mounts: list[_Mount]) -> list[_Mount]:
-        copies = [
-            it
-            for it in mounts
-            if it.label == label or it.device in guards or _is_sub_path(it, point)
-        ]
+        copies = [it for it in mounts if it.label == label or it.device in guards]
         return [it for it in _topmost(copies, mounts) if it.device not in live]
 
     if not live:
@@ -140,12 +136,6 @@ def _renew(volume: int, process: Path, mount: _Mount, *, is_detached: bool) -> N
                 linux.bind(source, target, namespace, mount.options.decode().split(","))
     except OSError as error:
         _warn(mount, str(error))
-
-
-def _is_sub_path(mount: _Mount, point: MountPoint) -> bool:
-    """Returns whether `mount` is a `subPath` of `point`. Mounts of 0.3.0 have no label."""
-    pod, _, volume = bytes(point.path.parent).rpartition(b"/volumes/kubernetes.io~csi/")
-    return mount.is_volume and mount.point.startswith(b"%b/volume-subpaths/%b/" % (pod, volume))
 
 
 def _warn(mount: _Mount, reason: str) -> None:

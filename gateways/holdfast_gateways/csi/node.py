@@ -71,7 +71,7 @@ class Node:
         return pb.Empty()
 
     def _is_published(self, wanted: pb.MountInfo) -> bool:
-        """Returns whether `wanted` is mounted. `fs_group` is not compared: old releases omit it."""
+        """Returns whether `wanted` is mounted."""
         for mount in self._list().mounts:
             if mount.path == wanted.path and mount.is_ready:
                 if (mount.volume_id, mount.arguments) != (wanted.volume_id, wanted.arguments):

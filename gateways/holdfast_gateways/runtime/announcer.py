@@ -15,7 +15,7 @@ from holdfast_proto import gateway_pb2 as pb
 INTERVAL_S = 1.0
 DEADLINE_S = 3.0
 _REFUSED_INTERVAL_S = 60.0
-"""The retry interval if the cluster has refused the token, or is too old to list gateways."""
+"""The retry interval if the cluster has refused the token."""
 
 
 class Announcer(Job):

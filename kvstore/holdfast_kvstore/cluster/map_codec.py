@@ -59,7 +59,7 @@ def encode_map(value: ClusterMap) -> bytes:
     }
     taking = [node.id for node in value.nodes if node.takes_durable]
     if value.durable or taking:
-        fields["durable"] = [value.durable, taking]  # Older releases ignore this field.
+        fields["durable"] = [value.durable, taking]
     return pack_map(fields, value.owners, value.previous)
 
 

@@ -226,8 +226,6 @@ def naming_origin(error: HoldfastError, secret: Secret) -> HoldfastError:
         f"the secret from {secret.origin} is not this cluster's: use the one that its metadata "
         "nodes were started with"
     )
-    if secret.differs_from_first_line:
-        message += f". If they run an earlier release with this file, {UPGRADE_GUIDE}"
     return Unauthenticated(message, reason=Reason.SECRET)
 
 

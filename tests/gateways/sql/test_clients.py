@@ -250,7 +250,5 @@ def test_the_console_turns_only_so_many_values_into_text(served, gateway):
     assert "select fewer" in query(400, statement=cell)["message"]
 
 
-def test_parameters_reach_a_gateway_that_takes_them_only_in_a_prepared_statement(sql, monkeypatch):
+def test_large_parameters_go_in_a_prepared_statement(sql):
     assert sql("SELECT ?, length(?)", 1, "x" * 100_000) == [(1, 100_000)]
-    monkeypatch.setattr("holdfast_kvstore.sql.flight.BOUND_STATEMENT", "CommandOfALaterRelease")
-    assert sql("SELECT ? + 1", 1) == [(2,)]

@@ -231,7 +231,7 @@ def _cells(info: pb.SpaceInfo) -> tuple[object, ...]:
         info.name,
         info.number,
         human_bytes(info.block_bytes),
-        info.storage_class or "cache",
+        info.storage_class,
         info.redundancy,
         f"{info.ttl_s} s" if info.ttl_s else "-",
         info.priority,
@@ -241,14 +241,12 @@ def _cells(info: pb.SpaceInfo) -> tuple[object, ...]:
 
 
 def _usage_cells(info: pb.SpaceInfo) -> tuple[str, str]:
-    if not info.HasField("usage"):  # Metadata nodes of earlier releases report no usage.
-        return "-", "-"
     return human_bytes(info.usage.memory_bytes), human_bytes(info.usage.flash_bytes)
 
 
 def _storage_class(info: pb.SpaceInfo) -> str:
     if not info.write_quorum:
-        return info.storage_class or "cache"
+        return info.storage_class
     return f"{info.storage_class}, write quorum {info.write_quorum}"
 
 
@@ -257,8 +255,8 @@ def _values(info: pb.SpaceInfo) -> dict[str, object]:
     return {
         **fields_of(info, "name tenant tenant_number number block_bytes write_quorum redundancy"),
         **fields_of(info, "ttl_s priority fingerprint generation created_at_ms"),
-        "storage_class": info.storage_class or "cache",
-        "usage": usage if info.HasField("usage") else None,
+        "storage_class": info.storage_class,
+        "usage": usage,
     }
 
 

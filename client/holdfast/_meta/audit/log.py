@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypedDict, Unpack
 
@@ -21,7 +20,7 @@ from holdfast._meta.audit.values import (
     value_of,
 )
 from holdfast._meta.audit.verification import parse_checkpoint, verify_logs
-from holdfast.errors import HoldfastError, InvalidArgument, Unsupported, VersionSkew
+from holdfast.errors import HoldfastError, InvalidArgument, Unsupported
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.security.audit import (
@@ -227,18 +226,11 @@ class AuditLog:
         for name, value in values.items():
             check_text(name, value)
         request = pb.AuditStatement(**{k: v[:STATEMENT_CHARACTERS_SENT] for k, v in values.items()})
-        # If a metadata node is too old for this call, no tenant can have enabled the auditing.
-        with suppress(VersionSkew):
-            self._call("RecordStatement", pb.AuditAck, request)
+        self._call("RecordStatement", pb.AuditAck, request)
 
     def _settings(self, name: str, request: pb.AuditSettingsRequest) -> AuditSettings:
         self._require_tenant()
-        try:
-            return value_of(AuditSettings, self._call(name, pb.AuditSettings, request))
-        except VersionSkew:
-            raise VersionSkew(
-                "audit settings on metadata nodes", "level 9", "an older one"
-            ) from None
+        return value_of(AuditSettings, self._call(name, pb.AuditSettings, request))
 
     def _require_tenant(self) -> None:
         if self._service != "TenantAudit":
@@ -254,12 +246,7 @@ class AuditLog:
             request.cursor = reply.cursor
 
     def _call(self, name: str, reply: type[Reply], request: Message) -> Reply:
-        try:
-            return self._send(Method(f"/holdfast.v1.{self._service}/{name}", reply), request)
-        except Unsupported:
-            raise VersionSkew(
-                "the audit log of metadata nodes", "level 8", "an older one"
-            ) from None
+        return self._send(Method(f"/holdfast.v1.{self._service}/{name}", reply), request)
 
 
 def _set_filter(query: pb.AuditQuery, name: str, value: Any) -> None:

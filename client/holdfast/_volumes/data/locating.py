@@ -24,7 +24,7 @@ def untried_spaces(
     if isinstance(outcome, HoldfastError):
         if outcome.retryable:
             raise outcome
-        return {}  # A metadata node of an earlier release does not know the call.
+        return {}  # The caller then reports the failure of its read.
     next_space = {
         slice_id: next((number for number in location.spaces if number not in tried), 0)
         for slice_id, location in zip(slice_ids, outcome.locations, strict=True)

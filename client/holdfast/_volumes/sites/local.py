@@ -11,7 +11,7 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._session import Session
 from holdfast._volumes.batcher import Batcher
 from holdfast._volumes.slice_leases import SliceLeases
-from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
+from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.waiting import Slots
@@ -70,13 +70,10 @@ class LocalSite:
     def call_here(self, method: Method[Reply], request: Message) -> Reply:
         session = self.session
         session.check_usable()
-        try:
-            if method.is_read or method is methods.WRITE_FILES:
-                return session.metadata.call(method, request, session.timeouts.metadata_s)
-            with self._single_calls.taken():
-                return session.metadata.call(method, request, session.timeouts.metadata_s)
-        except Unsupported:
-            raise VersionSkew("volumes on the metadata nodes", "level 8", "an older one") from None
+        if method.is_read or method is methods.WRITE_FILES:
+            return session.metadata.call(method, request, session.timeouts.metadata_s)
+        with self._single_calls.taken():
+            return session.metadata.call(method, request, session.timeouts.metadata_s)
 
     def change(self, method: Method[Reply], request: _Change) -> Reply:
         """Makes a call that is applied only once, however often it is retried."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from threading import Lock
 from time import monotonic
 from typing import Any
@@ -15,7 +14,7 @@ from holdfast._volumes.batcher import Operation, Outcome, route_of
 from holdfast._volumes.sites.home import Home, home_of
 from holdfast._volumes.sites.local import LocalSite
 from holdfast._volumes.slice_leases import SliceLease
-from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, VersionSkew
+from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported
 from holdfast_kvstore.cluster.sites import READ_LEASE_MS
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
@@ -120,9 +119,8 @@ class Router:
     def check_copy(self, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:
         """Raises PermissionDenied if a client-side copy would violate a residency policy."""
         if source.name != target.name:
-            with suppress(VersionSkew):  # Metadata nodes of an earlier release lack this check.
-                check = pb.CopyCheck(source=source.name, target=target.name)
-                self._local.call(methods.CHECK_COPY, check)
+            check = pb.CopyCheck(source=source.name, target=target.name)
+            self._local.call(methods.CHECK_COPY, check)
 
     def _send_writes(
         self, home: Home | None, operations: Sequence[ns.WriteOperation]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from holdfast import AdminClient
-from holdfast.errors import HoldfastError, Unsupported
+from holdfast.errors import HoldfastError
 from holdfast_gateways.console.api.call import Call, plain
 from holdfast_gateways.console.api.health import findings, state_of
 from holdfast_proto import activity_pb2
@@ -42,8 +42,7 @@ def _activity(admin: AdminClient) -> activity_pb2.ActivityReply | None:
     try:
         return admin.activity(history_after_ms=0)
     except HoldfastError as error:
-        # During an election or an upgrade, the cluster cannot report its activity.
-        if error.retryable or isinstance(error, Unsupported):
+        if error.retryable:  # During an election, the cluster cannot report its activity.
             return None
         raise
 

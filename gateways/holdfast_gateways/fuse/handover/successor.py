@@ -105,9 +105,7 @@ def _ask(peer: socket.socket, address: str, terms: pb.Terms) -> tuple[pb.MountSt
     try:
         peer.connect(address)
     except (ConnectionRefusedError, FileNotFoundError):
-        raise ConnectionError(
-            "it is of release 0.3.0 or earlier, or runs in another network namespace"
-        ) from None
+        raise ConnectionError("it has ended, or runs in another network namespace") from None
     channel = Channel(peer)
     if not channel.is_own_user():
         raise ConnectionError("it runs as another user or group")

@@ -22,7 +22,7 @@ from holdfast_proto import streams_pb2 as pb
 _POLL_S = 0.5
 _PASS_S_MAX = 120.0
 _REFUSED_S = 10.0
-"""The wait after the cluster has refused the token, or is too old to have topic tables."""
+"""The wait after the cluster has refused the token."""
 _KEYS_MAX = 16_384
 _SET_AGAIN = "set the topic's table again, with a valid key"
 _KEY_ENDED = f"its key was revoked or has expired: {_SET_AGAIN}"
