@@ -32,7 +32,8 @@ class Tls:
     private_key: Path | None = None
 
     def __post_init__(self) -> None:
-        if not self.ca_file:
+        given: object = self.ca_file  # A caller may pass an unset option.
+        if given is None:
             raise ConfigInvalid("TLS needs ca_file, the certificate of the cluster's CA")
         if (self.certificate is None) != (self.private_key is None):
             raise ConfigInvalid("a certificate and its private key go together: give both")
