@@ -32,7 +32,8 @@ GET_OFFERED, CONNECT = 0x10, 0x12
 GET_ANSWER, PUT_DONE, QUEUE_PAIR_ENDED, GOODBYE = 0x84, 0x86, 0x93, 0xFF
 BUSY = 7
 """Of a request as a whole."""
-FEATURE_RDMA = 1
+FEATURES = 0b1101
+"""RDMA, and the two features that every client must offer."""
 LIMIT_S = 60.0
 DEADLINE_MS = 60_000
 _HEADER = struct.Struct("<IBBHIIQQI4x")
@@ -103,7 +104,7 @@ class RawCaller:
         host, _, port = address.rpartition(":")
         self.rights = rights
         self._stream = socket.create_connection((host, int(port)), LIMIT_S)
-        greeting = (b"HFBP", 1, 1, FEATURE_RDMA, rights.cluster, 0, b"r" * 16, 0, rights.tenant)
+        greeting = (b"HFBP", 1, 1, FEATURES, rights.cluster, 0, b"r" * 16, 0, rights.tenant)
         assert self.ask(HELLO, _HELLO.pack(*greeting)).status == 0
         assert self.ask(BIND, rights.space).status == 0
         verbs = find_verbs(required=True)

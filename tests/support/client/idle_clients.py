@@ -16,6 +16,7 @@ from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_native import crc32c
 from holdfast_proto import meta_pb2 as meta
+from tests.support.faults.frames import FEATURES
 
 CONNECTIONS_PER_CLIENT = 2
 _PATIENCE_S = 120
@@ -57,7 +58,8 @@ def _connect(address: str) -> socket.socket:
 
 
 def _hello(who: meta.AuthenticateReply, node: int) -> bytes:
-    body = _HELLO.pack(b"HFBP", 1, 1, 0, who.cluster_id, node, os.urandom(16), 0, who.ticket.bytes)
+    ids = who.cluster_id, node, os.urandom(16)
+    body = _HELLO.pack(b"HFBP", 1, 1, FEATURES, *ids, 0, who.ticket.bytes)
     header = _HEADER.pack(len(body), 1, 0, 0, 1, 1000 * _PATIENCE_S, 0, 0)
     return header + _CHECK.pack(crc32c(header + body)) + body
 

@@ -12,6 +12,8 @@ HEADER = struct.Struct("<IBBHIIQQI4x")
 """body_bytes, kind, flags, status, request, deadline_ms, payload_bytes, epoch, check."""
 HEADER_BYTES = 40
 CHECKED_BYTES = 32
+FEATURES = 0b1100
+"""Stamps and flash, which every client must offer."""
 _HELLO = struct.Struct("<4sHHQ16sQ16sB3x140s")
 KIND_HELLO = 0x01
 KIND_GET = 0x04
@@ -34,7 +36,7 @@ def frame(
 
 def hello(cluster: bytes, node: int, ticket: bytes, *, versions: tuple[int, int] = (1, 1)) -> bytes:
     """The first frame of a connection."""
-    body = _HELLO.pack(b"HFBP", *versions, 0, cluster, node, b"c" * 16, 0, ticket)
+    body = _HELLO.pack(b"HFBP", *versions, FEATURES, cluster, node, b"c" * 16, 0, ticket)
     return frame(KIND_HELLO, body)
 
 

@@ -16,10 +16,9 @@ pub const VERSION_MAX: u16 = 1;
 pub const FEATURE_RDMA: u64 = 1;
 /// Feature bit: the welcome ends with [`Welcome::rails`].
 pub const FEATURE_RAILS: u64 = 1 << 1;
-/// Feature bit: writes to durable spaces are ordered by stamps. It enables `Probe`, `Confirm`,
-/// `ListRecords` and the status `Full`.
+/// Feature bit: writes to durable spaces are ordered by stamps. Each side refuses a peer without it.
 pub const FEATURE_STAMPS: u64 = 1 << 2;
-/// The node has flash, so a get may wait for a disk.
+/// Feature bit: the node has flash, so a get may wait for a disk. Every client must offer it.
 pub const FEATURE_FLASH: u64 = 1 << 3;
 /// Feature bit: retentions have names. It enables `Retentions`, and the name in a `Pin`.
 pub const FEATURE_RETENTIONS: u64 = 1 << 4;

@@ -323,7 +323,7 @@ impl Connection {
                 request.encode_put(&mut body);
                 Kind::Put
             }
-            _ => request.encode_keys(|feature| self.node_supports(feature), &mut body),
+            _ => request.encode_keys(self.node_supports(FEATURE_RETENTIONS), &mut body),
         };
         if kind == Kind::PutOffered {
             request.stage = PutStage::Sent;

@@ -3,13 +3,14 @@
 use std::time::Instant;
 
 use holdfast_wire::{
-    AnswerStatus, GetAnswer, Header, KeyStatus, Kind, LocatedAnswer, ProbeAnswer, PutDone,
-    PutGrant, Refusal, StatAnswer, TransportKind, Verdict, ViewAnnounce, Welcome, bitmap_get,
+    AnswerStatus, FEATURE_STAMPS, GetAnswer, Header, KeyStatus, Kind, LocatedAnswer, ProbeAnswer,
+    PutDone, PutGrant, Refusal, StatAnswer, TransportKind, Verdict, ViewAnnounce, Welcome,
+    bitmap_get,
 };
 
 use super::receiver::Frame;
 use super::{Connection, ConnectionEvent, ConnectionFailure, CopyBlock};
-use crate::ops::request::{Expected, Outcome, Probed, PutStage, Request, RequestKind};
+use crate::ops::request::{Expected, Outcome, PutStage, Request, RequestKind};
 
 impl Connection {
     pub(super) fn on_frame(
@@ -97,6 +98,12 @@ impl Connection {
                 "the id of another node or cluster",
             ));
         }
+        if welcome.features & FEATURE_STAMPS == 0 {
+            return Err(ConnectionFailure::Refused {
+                status: AnswerStatus::VersionSkew,
+                text: "the node runs a release older than 0.4.0; upgrade it".to_owned(),
+            });
+        }
         self.welcome = Some(welcome.clone());
         events.push(ConnectionEvent::Ready(welcome));
         Ok(())
@@ -130,16 +137,7 @@ impl Connection {
         match header.kind {
             Kind::ExistsAnswer => request.results = bitmap_statuses(body, keys)?,
             Kind::ProbeAnswer => {
-                let (answer, is_unstamped) = (ProbeAnswer::decode(body, keys)?, false);
-                request.probed = Some(Box::new(Probed {
-                    answer,
-                    is_unstamped,
-                }));
-                request.results = vec![Some(KeyStatus::Hit); keys];
-            }
-            Kind::StatAnswer if request.kind != RequestKind::Stat => {
-                let stats = StatAnswer::decode(body, keys)?;
-                request.probed = Some(Box::new(Probed::of_stats(&stats)));
+                request.probed = Some(Box::new(ProbeAnswer::decode(body, keys)?));
                 request.results = vec![Some(KeyStatus::Hit); keys];
             }
             Kind::StatAnswer => {

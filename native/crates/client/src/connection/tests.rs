@@ -46,7 +46,7 @@ impl Bed {
             version: 1,
             version_min: 1,
             version_max: 1,
-            features: 0,
+            features: FEATURE_STAMPS,
             cluster: CLUSTER,
             node: 9,
             incarnation: 1,

@@ -5,10 +5,9 @@ use std::time::Instant;
 
 use holdfast_wire::limits::BLOCK_CHARGE_BYTES_MIN;
 use holdfast_wire::{
-    AnswerStatus, BlockAnswer, BlockId, Content, FEATURE_RETENTIONS, FEATURE_STAMPS, KeyStatus,
-    KeysRequest, Kind, NodeTrust, OfferedEntry, OfferedGet, OfferedKey, OfferedPut, Piece,
-    PinRequest, ProbeAnswer, ProbeEntry, ProbeRequest, PutEntry, PutRequest, Record, Stamp,
-    StatEntry, SyncState,
+    AnswerStatus, BlockAnswer, BlockId, KeyStatus, KeysRequest, Kind, OfferedEntry, OfferedGet,
+    OfferedKey, OfferedPut, Piece, PinRequest, ProbeAnswer, ProbeRequest, PutEntry, PutRequest,
+    Stamp, StatEntry,
 };
 
 use crate::stripe::Bounce;
@@ -58,8 +57,7 @@ impl RequestKind {
             Self::Stat => &[Kind::StatAnswer],
             // A node without named retentions is sent a `Ping`.
             Self::Retentions => &[Kind::RetentionsAnswer, Kind::PingAnswer],
-            // A node without stamps is asked with `Stat`.
-            Self::Probe | Self::Prepare => &[Kind::ProbeAnswer, Kind::StatAnswer],
+            Self::Probe | Self::Prepare => &[Kind::ProbeAnswer],
             Self::Confirm => &[Kind::ConfirmAnswer],
             Self::Report => &[Kind::ReportAnswer],
             Self::Bind => &[Kind::BindAnswer],
@@ -85,38 +83,6 @@ pub(crate) enum PutStage {
     Granted,
     /// The whole payload has been written to the socket, or there was none to send.
     Sent,
-}
-
-/// A node's answer to a probe.
-pub(crate) struct Probed {
-    pub answer: ProbeAnswer,
-    /// Whether the node runs a release without stamps, and made no promise.
-    pub is_unstamped: bool,
-}
-
-impl Probed {
-    /// Converts the stat response of a node without stamps into the equivalent probe response.
-    pub(crate) fn of_stats(stats: &[StatEntry]) -> Self {
-        let entry = |stat: &StatEntry| ProbeEntry {
-            is_granted: true,
-            record: Record {
-                stamp: Stamp::ZERO,
-                content: (stat.status == KeyStatus::Hit).then_some(Content {
-                    digest: 0,
-                    crc: stat.crc,
-                }),
-            },
-        };
-        let mut answer = ProbeAnswer::new(NodeTrust {
-            sync: SyncState::Behind,
-            has_lease: true,
-        });
-        answer.entries = stats.iter().map(entry).collect();
-        Self {
-            answer,
-            is_unstamped: true,
-        }
-    }
 }
 
 /// One request to one node on behalf of one operation (or of the client itself).
@@ -148,7 +114,7 @@ pub(crate) struct Request {
     /// For a durable put, the digest of each block, which is sent in place of its position.
     pub digests: Vec<u32>,
     /// For a probe, the node's response.
-    pub probed: Option<Box<Probed>>,
+    pub probed: Option<Box<ProbeAnswer>>,
     pub block_bytes: usize,
     pub segments: Option<Arc<Segments>>,
     /// For striped blocks, the slot of the stripe whose chunks this request transfers.
@@ -336,13 +302,12 @@ impl Request {
         }
     }
 
-    /// Appends the body of a request that only names keys, and returns its kind. `supports` says
-    /// whether the node has a feature.
-    pub(crate) fn encode_keys(&self, supports: impl Fn(u64) -> bool, out: &mut Vec<u8>) -> Kind {
-        let (has_stamps, has_names) = (supports(FEATURE_STAMPS), supports(FEATURE_RETENTIONS));
+    /// Appends the body of a request that only names keys, and returns its kind. `has_names` says
+    /// whether the node knows named retentions, which those of release 0.4.0 do not.
+    pub(crate) fn encode_keys(&self, has_names: bool, out: &mut Vec<u8>) -> Kind {
         let keys = self.keys_request();
         let kind = match self.kind {
-            RequestKind::Probe | RequestKind::Prepare if has_stamps => {
+            RequestKind::Probe | RequestKind::Prepare => {
                 let promises = self.kind == RequestKind::Prepare;
                 let stamp = if promises { self.stamp } else { Stamp::ZERO };
                 ProbeRequest { stamp, keys }.encode(out);
@@ -358,7 +323,7 @@ impl Request {
                 let is_pin = self.kind == RequestKind::Pin;
                 return if is_pin { Kind::Pin } else { Kind::Retentions };
             }
-            RequestKind::Confirm if has_stamps => Kind::Confirm,
+            RequestKind::Confirm => Kind::Confirm,
             RequestKind::Report => Kind::Report,
             _ => Kind::Stat,
         };

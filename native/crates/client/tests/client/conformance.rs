@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::support::real::{BOOT, RealNode};
+use crate::support::scripted::{Behaviour, ScriptedNode};
 use crate::support::{
     CLUSTER, Memory, SPACE, TENANT, call, client, config, eventually, finish, keys_of, map,
     random_bytes, sized, start,
@@ -390,6 +391,19 @@ fn a_refused_ticket_is_told_in_words() {
     assert_eq!(found, vec![KeyStatus::Unreachable; 3]);
     let error = client.node_stats().expect("stats")[0].last_error.clone();
     assert!(error.contains("Unauthenticated"), "{error}");
+}
+
+#[test]
+fn a_node_without_stamps_is_not_used() {
+    let node = ScriptedNode::start(1);
+    node.behave(Behaviour::Outdated);
+    let one = map(1, std::slice::from_ref(&node.entry), &[]);
+    let client = connected(TransportChoice::Tcp, 1000, 1, one);
+    let keys = keys_of(3, 0);
+    let found = call(&client, OperationKind::Exists, &keys, None, DEADLINE_MS);
+    assert_eq!(found, vec![KeyStatus::Unreachable; 3]);
+    let error = client.node_stats().expect("stats")[0].last_error.clone();
+    assert!(error.contains("older than 0.4.0"), "{error}");
 }
 
 #[test]

@@ -39,8 +39,8 @@ pub(crate) struct AdmittedPut {
     pub(crate) copies: u8,
     /// Whether the blocks must be synced to flash before the response.
     pub(crate) durable: bool,
-    /// The tag by which a durable put refers to its promises. `None` if the caller uses no stamps.
-    pub(crate) tag: Option<u32>,
+    /// The tag by which a durable put refers to its promises.
+    pub(crate) tag: u32,
     /// The status of each key. It is `Unknown` while the key's block is still expected.
     pub(crate) statuses: Vec<KeyStatus>,
     /// The epoch of the oldest map under which a key was declined as not owned. The client compares

@@ -8,8 +8,7 @@ use holdfast_engine::SpaceSpec;
 use holdfast_qos::Flow;
 use holdfast_wire::limits::{SINGLE_HOLDERS, SPACES_PER_CONNECTION_MAX};
 use holdfast_wire::{
-    AnswerStatus, BlockId, FEATURE_STAMPS, Hello, Rights, SpaceKey, Ticket, TicketKind,
-    TransportKind,
+    AnswerStatus, BlockId, Hello, Rights, SpaceKey, Ticket, TicketKind, TransportKind,
 };
 
 use crate::admission::backlog::{Backlog, Levels};
@@ -60,8 +59,6 @@ pub(crate) struct Session {
     pub(crate) transport: TransportKind,
     /// Whether the caller may map arena extents, which hold blocks of all its tenant's spaces.
     pub(crate) maps_extents: bool,
-    /// Whether the caller orders its durable writes by stamps.
-    pub(crate) uses_stamps: bool,
     pub(crate) tenant: Arc<TenantBudgets>,
     /// The budget for put payload that is granted but not yet received.
     pub(crate) grants: Arc<Budget>,
@@ -117,7 +114,6 @@ impl Session {
             caller,
             transport,
             maps_extents: transport == TransportKind::SharedMemory && has_all_rights,
-            uses_stamps: hello.features & FEATURE_STAMPS != 0,
             tenant,
             grants: Budget::new(config.grant_bytes_max),
             pins: Budget::new(config.pin_bytes_max / 2),

@@ -32,35 +32,27 @@ pub(crate) fn change_records(
     let shared = context.shared;
     let records = shared.engine.records(keys.space, keys.ids);
     let records = records.map_err(|why| Denied::new(AnswerStatus::Busy, why.to_string()))?;
-    let tag = session.uses_stamps.then_some(keys.argument);
+    let tag = keys.argument;
     let may_delete = session.may_delete(keys.space);
-    let (route, copies) = (shared.route(), session.copies(keys.space));
+    let route = shared.route();
     let mut statuses = vec![KeyStatus::Busy; keys.ids.len()];
     let (mut changes, mut places) = (Vec::new(), Vec::new());
     for (place, (id, from)) in iter::zip(keys.ids, records).enumerate() {
-        let to = match tag {
-            Some(tag) if may_delete => promised(shared, (keys.space, id), tag, change, from),
-            // A writer without the delete right keeps the old stamp. A higher one could supersede,
-            // and thus delete, a different block on other nodes.
-            Some(tag) => promised(shared, (keys.space, id), tag, change, from).map(|_| from),
-            None => Some(deleted_without_promise(from)),
-        };
+        let to = promised(shared, (keys.space, id), tag, change, from);
+        // A writer without the delete right keeps the old stamp. A higher one could supersede, and
+        // thus delete, a different block on other nodes.
+        let to = to.map(|to| if may_delete { to } else { from });
         changes.extend(to.map(|to| RecordChange { id: *id, from, to }));
         places.extend(to.map(|_| place));
     }
     let sync = SyncWatch::new(context.wakeup());
     let engine = &shared.engine;
     let applied = engine.change_records(keys.space, &changes, context.now_ms(), sync.callback());
-    let knows_route = request.header.epoch >= route.epoch();
-    for ((applied, place), RecordChange { id, from, .. }) in iter::zip(applied, places).zip(changes)
-    {
+    for ((applied, place), RecordChange { from, .. }) in iter::zip(applied, places).zip(changes) {
         let found = from.content.is_some();
         statuses[place] = match change {
             _ if !applied => KeyStatus::Busy,
             Change::Confirm => KeyStatus::Present,
-            _ if tag.is_none() && !route.owns(&id, copies) && !(found && knows_route) => {
-                KeyStatus::NotOwner
-            }
             Change::Delete if found => KeyStatus::Hit,
             Change::Delete => KeyStatus::Miss,
         };
@@ -102,19 +94,12 @@ fn promised(
     (stamp >= from.stamp).then_some(Record { stamp, content })
 }
 
-fn deleted_without_promise(from: Record) -> Record {
-    match from.content {
-        Some(_) => Record::tombstone(from.stamp.next()),
-        None => from,
-    }
-}
-
 /// A parked request whose record changes are applied and wait for their sync.
 struct ChangedRecords {
     sync: SyncWatch,
     space: u32,
     ids: Vec<BlockId>,
-    tag: Option<u32>,
+    tag: u32,
     statuses: Vec<KeyStatus>,
     /// The epoch of the map that decided the statuses.
     epoch: u64,

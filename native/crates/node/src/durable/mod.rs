@@ -1,8 +1,6 @@
 //! The data node's part in durable spaces: promises, ordered writes, and repair.
 //!
-//! `holdfast_quorum` has the rules. Clients that do not offer `FEATURE_STAMPS` write without a
-//! promise; their writes get the lowest stamps that replace what this node has, so that they never
-//! override a write that they did not see.
+//! `holdfast_quorum` has the rules.
 
 mod census;
 mod changes;

@@ -20,9 +20,9 @@ use crate::server::shared::Shared;
 use crate::server::wakeup::Wakeup;
 
 /// Returns how many more blocks of a durable space fit, and the error for exceeding that.
-pub(crate) fn capacity(session: &Session, spec: &SpaceSpec, shared: &Shared) -> (u64, Denied) {
+pub(crate) fn capacity(spec: &SpaceSpec, shared: &Shared) -> (u64, Denied) {
     let (blocks, reason) = shared.engine.durable_capacity(spec);
-    let status = match status_of(Err(reason), session.uses_stamps) {
+    let status = match status_of(Err(reason)) {
         KeyStatus::Full => AnswerStatus::Full,
         KeyStatus::Busy => AnswerStatus::Busy,
         _ => AnswerStatus::PermissionDenied,
@@ -38,15 +38,15 @@ pub(crate) fn check_capacity(
 ) -> Result<(), Denied> {
     match session
         .is_durable(spec.space)
-        .then(|| capacity(session, spec, shared))
+        .then(|| capacity(spec, shared))
     {
         Some((0, denied)) => Err(denied),
         _ => Ok(()),
     }
 }
 
-/// Reserves memory for one block of a durable put. With a `tag`, the put's position field is the
-/// block's digest, and the block replaces the one that the writer's probe reported.
+/// Reserves memory for one block of a durable put. The put's position field is the block's
+/// digest, and the block replaces the one that the writer's probe reported.
 ///
 /// A writer that may not delete replaces nothing. Its block gets the lowest stamp that supersedes
 /// this node's record, so that it cannot outrank a block that only other nodes have.
@@ -54,35 +54,30 @@ pub(crate) fn reserve(
     shared: &Shared,
     spec: &SpaceSpec,
     write: &PutKey,
-    tag: Option<u32>,
+    tag: u32,
     may_delete: bool,
 ) -> Reservation<ReservedBlock> {
     let Ok(records) = shared.engine.records(spec.space, &[write.id]) else {
         return Reservation::Busy;
     };
     let record = records[0];
-    let (stamp, digest) = match tag.map(|tag| shared.promises.find(spec.space, &write.id, tag)) {
-        None if record.content.is_some() => return Reservation::Present,
-        None => (record.stamp, 0),
-        Some(Some(promise)) if !may_delete && promise.told.content.is_some() => {
-            // A correct writer overwrites only a block that is obsolete. Have repair check it.
-            shared.promises.suspect(spec.space, &[write.id]);
-            return Reservation::Refused(RefusedReason::NotPermitted);
-        }
-        Some(Some(promise))
-            if promise.stamp >= record.stamp
-                && (record.content.is_none() || record.content == promise.told.content) =>
-        {
-            let stamp = if may_delete {
-                promise.stamp
-            } else {
-                record.stamp
-            };
-            (stamp, write.position)
-        }
-        Some(_) => return Reservation::Busy,
+    let Some(promise) = shared.promises.find(spec.space, &write.id, tag) else {
+        return Reservation::Busy;
     };
-    match reserve_over(shared, spec, (write.id, record), digest) {
+    if !may_delete && promise.told.content.is_some() {
+        // A correct writer overwrites only a block that is obsolete. Have repair check it.
+        shared.promises.suspect(spec.space, &[write.id]);
+        return Reservation::Refused(RefusedReason::NotPermitted);
+    }
+    let is_as_told = record.content.is_none() || record.content == promise.told.content;
+    if promise.stamp < record.stamp || !is_as_told {
+        return Reservation::Busy;
+    }
+    let stamp = match may_delete {
+        true => promise.stamp,
+        false => record.stamp,
+    };
+    match reserve_over(shared, spec, (write.id, record), write.position) {
         Reservation::Write(reserved) => Reservation::Write(reserved.stamped(stamp, false)),
         other => other,
     }
@@ -131,13 +126,11 @@ impl Shared {
     pub(crate) fn may_acknowledge(
         &self,
         (space, id): (u32, &BlockId),
-        tag: Option<u32>,
+        tag: u32,
         route: &Route,
     ) -> bool {
-        tag.is_none_or(|tag| {
-            let stamp = self.promises.redeem(space, id, tag);
-            stamp.is_some_and(|stamp| u64::from(stamp.epoch) == route.epoch())
-        })
+        let stamp = self.promises.redeem(space, id, tag);
+        stamp.is_some_and(|stamp| u64::from(stamp.epoch) == route.epoch())
     }
 }
 
@@ -263,7 +256,7 @@ impl Parked for SyncedPut {
                 Some(Ok(())) if !context.shared.may_acknowledge((space, id), tag, &route) => {
                     self.put.statuses[*key as usize] = KeyStatus::Unknown;
                 }
-                Some(result) => self.put.statuses[*key as usize] = status_of(result, tag.is_some()),
+                Some(result) => self.put.statuses[*key as usize] = status_of(result),
                 None => self.put.statuses[*key as usize] = KeyStatus::Unknown,
             }
         }
@@ -275,14 +268,14 @@ impl Parked for SyncedPut {
     }
 }
 
-/// Maps a write result to a key status. Callers without stamps do not know the status `Full`.
-fn status_of(result: Result<(), NotDurable>, knows_full: bool) -> KeyStatus {
+/// Maps a write result to a key status.
+fn status_of(result: Result<(), NotDurable>) -> KeyStatus {
     match result {
         Ok(()) => KeyStatus::Stored,
         // The block may have reached the disk despite the error.
         Err(reason) if reason.is_unknown() => KeyStatus::Unknown,
         Err(reason) if reason.is_passing() => KeyStatus::Busy,
-        Err(reason) if reason.is_full() && knows_full => KeyStatus::Full,
+        Err(reason) if reason.is_full() => KeyStatus::Full,
         Err(_) => KeyStatus::Refused,
     }
 }
@@ -331,7 +324,7 @@ mod tests {
             space: 9,
             copies: 1,
             durable: true,
-            tag: None,
+            tag: 1,
             statuses: vec![KeyStatus::Corrupt, KeyStatus::Unknown],
             declined_by: None,
             duplicates: vec![(1, 0)],

@@ -8,10 +8,10 @@ use std::time::Duration;
 use holdfast_transport::{Interest, Stream, host_and_port, wait};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, KEYS_PER_REQUEST_MAX};
 use holdfast_wire::{
-    AnswerStatus, BlockAnswer, BlockId, FEATURE_STAMPS, GET_CHECKED, GetAnswer, HEADER_BYTES,
-    Header, Hello, KeyStatus, KeysRequest, Kind, ListAnswer, ListRequest, RecordsAnswer,
-    RecordsRequest, Refusal, TICKET_BYTES, TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
-    WireError,
+    AnswerStatus, BlockAnswer, BlockId, FEATURE_FLASH, FEATURE_STAMPS, GET_CHECKED, GetAnswer,
+    HEADER_BYTES, Header, Hello, KeyStatus, KeysRequest, Kind, ListAnswer, ListRequest,
+    RecordsAnswer, RecordsRequest, Refusal, TICKET_BYTES, TransportKind, VERSION_MAX, VERSION_MIN,
+    Welcome, WireError,
 };
 
 use crate::Clock;
@@ -49,8 +49,8 @@ pub(crate) enum PeerError {
     Unexpected { found: Kind, expected: Kind },
     #[error("the peer's payload has {found} bytes, expected {expected}")]
     Payload { found: u64, expected: u64 },
-    #[error("the peer runs an older release that does not support stamps")]
-    NoStamps,
+    #[error("the peer runs a release older than 0.4.0; upgrade it")]
+    Outdated,
 }
 
 /// Whoever connects to data nodes: another data node, or a metadata node that takes a census.
@@ -91,8 +91,6 @@ pub(crate) struct PeerConnection<'a> {
     origin: &'a dyn Origin,
     deadline_us: u64,
     next_request: u32,
-    /// The feature bits that both sides use.
-    features: u64,
 }
 
 impl<'a> PeerConnection<'a> {
@@ -133,7 +131,6 @@ impl<'a> PeerConnection<'a> {
             origin,
             deadline_us,
             next_request: 1,
-            features: 0,
         };
         connection.wait(Interest::Writable)?;
         connection.stream.connect_result()?;
@@ -145,7 +142,7 @@ impl<'a> PeerConnection<'a> {
         let hello = Hello {
             version_min: VERSION_MIN,
             version_max: VERSION_MAX,
-            features: FEATURE_STAMPS,
+            features: FEATURE_STAMPS | FEATURE_FLASH,
             cluster,
             node: peer.node,
             client,
@@ -166,7 +163,9 @@ impl<'a> PeerConnection<'a> {
                 text: welcome.text,
             });
         }
-        self.features = welcome.features;
+        if welcome.features & FEATURE_STAMPS == 0 {
+            return Err(PeerError::Outdated);
+        }
         Ok(())
     }
 
@@ -182,9 +181,6 @@ impl<'a> PeerConnection<'a> {
         &mut self,
         request: &RecordsRequest,
     ) -> Result<RecordsAnswer, PeerError> {
-        if self.features & FEATURE_STAMPS == 0 {
-            return Err(PeerError::NoStamps);
-        }
         let mut body = Vec::new();
         request.encode(&mut body);
         let page = self.page((Kind::ListRecords, Kind::RecordsAnswer), &body)?;

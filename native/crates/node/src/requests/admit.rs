@@ -27,7 +27,6 @@ pub(super) fn admit(
         wanted: Vec::new(),
         durable: session.is_durable(spec.space),
         may_delete: session.may_delete(spec.space),
-        tag: session.uses_stamps.then_some(write_id),
         charge: Charge::none(&session.grants, &session.tenant.grants),
     };
     let (route, copies) = (context.shared.route(), session.copies(spec.space));
@@ -74,7 +73,7 @@ pub(super) fn admit(
         space: spec.space,
         copies,
         durable: admission.durable,
-        tag: admission.tag,
+        tag: write_id,
         statuses,
         declined_by: declined.then(|| route.epoch()),
         duplicates,
@@ -89,7 +88,6 @@ struct Admission {
     wanted: Vec<WantedBlock>,
     durable: bool,
     may_delete: bool,
-    tag: Option<u32>,
     charge: Charge,
 }
 
@@ -110,7 +108,7 @@ impl Admission {
             let found = &mut scratch.reservations;
             if self.durable {
                 let reserve = |write| {
-                    durable::reserve(context.shared, spec, write, self.tag, self.may_delete)
+                    durable::reserve(context.shared, spec, write, write_id, self.may_delete)
                 };
                 found.clear();
                 found.extend(writes.iter().map(reserve));

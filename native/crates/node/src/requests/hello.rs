@@ -2,7 +2,7 @@ use holdfast_transport::{Family, Stream};
 use holdfast_wire::limits::REQUESTS_IN_FLIGHT_MAX;
 use holdfast_wire::{
     AnswerStatus, FEATURE_FLASH, FEATURE_RAILS, FEATURE_RDMA, FEATURE_RETENTIONS, FEATURE_STAMPS,
-    Header, Hello, Kind, TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
+    Header, Hello, Kind, TicketKind, TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
 };
 
 use crate::admission::denials::note_denial;
@@ -110,6 +110,16 @@ fn open(hello: &Hello, family: Family, context: &Context<'_>) -> Result<Session,
         .verifier()
         .verify(&hello.ticket, shared.clock.wall_s())
         .map_err(|error| Denied::new(AnswerStatus::Unauthenticated, error.to_string()))?;
+    // Callers since 0.4.0 offer both features, except that nodes of 0.4.0 offer only stamps.
+    let required = match ticket.kind {
+        TicketKind::Node => FEATURE_STAMPS,
+        _ => FEATURE_STAMPS | FEATURE_FLASH,
+    };
+    if hello.features & required != required {
+        let text = "the caller runs a release older than 0.4.0, which this node does not serve; \
+                    upgrade the caller";
+        return Err(Denied::new(AnswerStatus::VersionSkew, text));
+    }
     if hello.transport == TransportKind::SharedMemory && family != Family::Unix {
         return Err(Denied::new(
             AnswerStatus::PermissionDenied,

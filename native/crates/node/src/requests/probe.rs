@@ -30,7 +30,7 @@ pub(crate) fn probe(
         _ => Rights::PUT,
     };
     let spec = session.space(shared, keys.space, right)?;
-    check_stamped(session, keys.space)?;
+    check_durable(session, keys.space)?;
     if !may_delete {
         check_not_ahead(stamp, shared.clock.wall_s())?;
     }
@@ -69,7 +69,7 @@ pub(crate) fn probe(
         let promise = (stamp, request.info.expires_ms);
         let granted = (shared.promises).grant((keys.space, keys.ids), promise, records);
         (answer.entries, answer.highest) = granted.ok_or_else(no_disk)?;
-        let (blocks, denied) = capacity(session, &spec, shared);
+        let (blocks, denied) = capacity(&spec, shared);
         answer.free_blocks = u32::try_from(blocks).unwrap_or(u32::MAX);
         answer.refusal = denied.status;
         if blocks < keys.ids.len() as u64 {
@@ -92,7 +92,7 @@ pub(crate) fn confirm(
 ) -> Result<(), Failure> {
     let keys = KeysRequest::decode(request.body)?;
     session.space(context.shared, keys.space, Rights::PUT)?;
-    check_stamped(session, keys.space)?;
+    check_durable(session, keys.space)?;
     let ids = session.written_ids(keys.space, keys.ids);
     let keys = KeysRequest { ids: &ids, ..keys };
     change_records(
@@ -130,10 +130,10 @@ fn check_not_ahead(stamp: Stamp, now_s: u64) -> Result<(), Denied> {
     Err(Denied::new(AnswerStatus::PermissionDenied, text))
 }
 
-fn check_stamped(session: &Session, space: u32) -> Result<(), Denied> {
-    if session.uses_stamps && session.is_durable(space) {
+fn check_durable(session: &Session, space: u32) -> Result<(), Denied> {
+    if session.is_durable(space) {
         return Ok(());
     }
-    let text = format!("space {space} is not durable, or the hello did not offer stamps");
+    let text = format!("space {space} is not durable");
     Err(Denied::new(AnswerStatus::PermissionDenied, text))
 }

@@ -57,13 +57,13 @@ fn what_a_later_put_found_of_a_durable_block_stays() {
     let (image, other_image) = (image(), image());
     let (rig, other) = (over(&image, 50), over(&other_image, 50));
     for rig in [&rig, &other] {
-        let stored = durable::open(rig, TCP).put(5, &[block(0)]);
+        let stored = durable::open(rig, TCP).put_stamped(5, &[block(0)]);
         assert_eq!(stored, [KeyStatus::Stored]);
     }
     // The delete reaches one of them, and the next put finds the block at the other.
     let mut caller = durable::open(&rig, TCP);
-    assert_eq!(caller.delete(&ids(0..1)), [KeyStatus::Hit]);
-    assert_eq!(caller.put(6, &[block(0)]), [KeyStatus::Stored]);
+    assert_eq!(caller.delete_stamped(6, &ids(0..1)), [KeyStatus::Hit]);
+    assert_eq!(caller.put_stamped(7, &[block(0)]), [KeyStatus::Stored]);
     assert_eq!(catch_up(&other, &rig), 0);
     assert_eq!(durable::open(&other, TCP).exists(&ids(0..1)), [true]);
 }

@@ -97,9 +97,11 @@ fn a_stored_block_outlives_a_power_failure() {
     let rig = over(&image, 50);
     let blocks: Vec<_> = (0..40).map(block).collect();
     let mut caller = open(&rig, TCP);
-    assert_eq!(caller.put(1, &blocks), [KeyStatus::Stored; 40]);
-    assert_eq!(caller.put(2, &blocks), [KeyStatus::Present; 40]);
-    assert_eq!(caller.delete(&ids(30..40)), [KeyStatus::Hit; 10]);
+    assert_eq!(caller.put_stamped(1, &blocks), [KeyStatus::Stored; 40]);
+    caller.prepare(2, &ids(0..40));
+    let confirmed = caller.statuses(Kind::Confirm, Kind::ConfirmAnswer, 2, &ids(0..40));
+    assert_eq!(confirmed, [KeyStatus::Present; 40]);
+    assert_eq!(caller.delete_stamped(3, &ids(30..40)), [KeyStatus::Hit; 10]);
     fail(&image, rig, 7);
     let rig = over(&image, 50);
     let mut caller = open(&rig, TCP);
@@ -120,8 +122,9 @@ fn nothing_is_stored_or_visible_before_the_disk_has_synced() {
     let image = image();
     let rig = over(&image, 50);
     let mut caller = open(&rig, TCP);
-    image.with_faults(|faults| faults.stalled = true);
     let wanted = block(1);
+    caller.prepare(1, &[wanted.id]);
+    image.with_faults(|faults| faults.stalled = true);
     let header = caller.header(Kind::Put);
     let number = header.request;
     caller.send_frame(&header, &put_body(1, std::iter::once(wanted.id)));
@@ -149,9 +152,9 @@ fn a_delete_that_the_disk_may_forget_is_not_acknowledged() {
     let image = image();
     let rig = over(&image, 50);
     let mut caller = open(&rig, TCP);
-    assert_eq!(caller.put(1, &[block(1)]), [KeyStatus::Stored]);
+    assert_eq!(caller.put_stamped(1, &[block(1)]), [KeyStatus::Stored]);
     image.with_faults(|faults| faults.syncs_failing = u32::MAX);
-    assert_eq!(caller.delete(&ids(1..2)), [KeyStatus::Busy]);
+    assert_eq!(caller.delete_stamped(2, &ids(1..2)), [KeyStatus::Busy]);
     assert_eq!(caller.exists(&ids(1..2)), [false]);
 }
 
@@ -160,16 +163,19 @@ fn a_request_that_waits_for_a_disk_is_answered_in_time_by_an_idle_node() {
     let image = image();
     let rig = over(&image, 50);
     let mut caller = open(&rig, TCP);
-    assert_eq!(caller.put(1, &[block(1)]), [KeyStatus::Stored]);
+    assert_eq!(caller.put_stamped(1, &[block(1)]), [KeyStatus::Stored]);
     image.with_faults(|faults| faults.stalled = true);
+    let mut counter = 1;
     // A busy machine may be late many times; a node that misses its wake-up is late every time.
     eventually("an answer in time", || {
+        counter += 1;
+        caller.prepare(counter, &ids(1..2));
         // Not to wait for anything: a node that was idle for a while looks around once a second.
         std::thread::sleep(Duration::from_millis(120));
         let begun = Instant::now();
         let mut header = caller.header(Kind::Delete);
         header.deadline_ms = 300;
-        caller.send_frame(&header, &keys_body(SPACE, 0, &ids(1..2)));
+        caller.send_frame(&header, &keys_body(SPACE, counter, &ids(1..2)));
         caller.answer(Kind::DeleteAnswer, header.request);
         begun.elapsed() < Duration::from_millis(300 + 400)
     });
@@ -181,9 +187,10 @@ fn a_node_that_was_held_up_answers_late_and_cuts_nobody() {
     let image = image();
     let rig = over(&image, 50);
     let mut caller = open(&rig, TCP);
-    assert_eq!(caller.put(1, &[block(1)]), [KeyStatus::Stored]);
+    assert_eq!(caller.put_stamped(1, &[block(1)]), [KeyStatus::Stored]);
+    caller.prepare(2, &ids(1..2));
     image.with_faults(|faults| faults.stalled = true);
-    let delete = caller.send(Kind::Delete, &keys_body(SPACE, 0, &ids(1..2)));
+    let delete = caller.send(Kind::Delete, &keys_body(SPACE, 2, &ids(1..2)));
     // Answered before the delete, which waits for the disk.
     let ping = caller.send(Kind::Ping, &[]);
     caller.answer(Kind::PingAnswer, ping);
@@ -213,13 +220,12 @@ fn nodes_without_room_on_flash_refuse_with_the_figures() {
     let full = loop {
         let (status, text) = refusal(&rig, 1_000_000 + stored);
         if status != AnswerStatus::Ok {
-            // Clients without stamps know no status "full", and must not try again.
-            assert_eq!(status, AnswerStatus::PermissionDenied);
+            assert_eq!(status, AnswerStatus::Full);
             break text;
         }
-        let put = caller.put(1, &[block(stored)]);
+        let put = caller.put_stamped(1, &[block(stored)]);
         assert!(
-            matches!(put[0], KeyStatus::Stored | KeyStatus::Refused),
+            matches!(put[0], KeyStatus::Stored | KeyStatus::Full),
             "{put:?}"
         );
         stored += 1;
@@ -243,7 +249,10 @@ fn a_put_larger_than_the_write_queue_is_stored_whole() {
     };
     let rig = over_with(&image(), 50, narrow);
     let blocks: Vec<_> = (0..40).map(block).collect();
-    assert_eq!(open(&rig, TCP).put(1, &blocks), [KeyStatus::Stored; 40]);
+    assert_eq!(
+        open(&rig, TCP).put_stamped(1, &blocks),
+        [KeyStatus::Stored; 40]
+    );
 }
 
 #[test]
@@ -251,7 +260,7 @@ fn puts_over_shared_memory_wait_for_the_disk_too() {
     let image = image();
     let rig = over(&image, 50);
     let mut caller = open(&rig, TransportKind::SharedMemory);
-    assert_eq!(caller.put(1, &[block(1)]), [KeyStatus::Stored]);
+    assert_eq!(caller.put_stamped(1, &[block(1)]), [KeyStatus::Stored]);
     fail(&image, rig, 3);
     let rig = over(&image, 50);
     assert_eq!(open(&rig, TCP).exists(&ids(1..2)), [true]);

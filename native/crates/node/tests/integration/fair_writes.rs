@@ -31,6 +31,7 @@ fn open(rig: &Rig, tenant: u32) -> Caller {
 /// Sends a put, and does not wait for the response.
 fn begin_put(rig: &Rig, tenant: u32) -> Caller {
     let mut caller = open(rig, tenant);
+    caller.prepare(1, &ids());
     let (request, verdicts) = caller.ask_put(1, ids().into_iter());
     assert_eq!(verdicts, [Verdict::Want; BLOCKS as usize]);
     let bytes = bytes_of(1, BLOCK_BYTES as usize);

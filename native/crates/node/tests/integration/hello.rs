@@ -1,6 +1,8 @@
 //! Who may connect, and what a refusal says.
 
-use holdfast_wire::{AnswerStatus, Kind, TicketKind, TransportKind, VERSION_MAX};
+use holdfast_wire::{
+    AnswerStatus, FEATURE_RAILS, FEATURE_STAMPS, Kind, TicketKind, TransportKind, VERSION_MAX,
+};
 
 use crate::support::frames::Caller;
 use crate::support::rig::{NODE, Rig, TENANT, sign};
@@ -38,6 +40,30 @@ fn another_version_is_told_both_ranges() {
         ..wider
     });
     assert_eq!((status, welcome.version), (AnswerStatus::Ok, VERSION_MAX));
+}
+
+#[test]
+fn callers_older_than_release_0_4_0_are_told_so() {
+    let rig = Rig::new();
+    // What clients of 0.1.0 offer, then those of 0.2.0 and 0.3.0, and nodes of 0.1.0.
+    for (features, ticket) in [
+        (FEATURE_RAILS, rig.tenant_ticket(TENANT)),
+        (FEATURE_RAILS | FEATURE_STAMPS, rig.tenant_ticket(TENANT)),
+        (0, rig.node_ticket(8)),
+    ] {
+        let text = refused(&rig, AnswerStatus::VersionSkew, |hello| {
+            (hello.features, hello.ticket) = (features, ticket);
+        });
+        assert!(text.contains("older than 0.4.0"), "{text}");
+    }
+}
+
+#[test]
+fn a_node_of_release_0_4_0_is_welcome() {
+    let rig = Rig::new();
+    let mut hello = Caller::hello(TCP, &rig.node_ticket(8));
+    hello.features = FEATURE_STAMPS;
+    assert_eq!(rig.connect(TCP).say_hello(&hello).0, AnswerStatus::Ok);
 }
 
 #[test]

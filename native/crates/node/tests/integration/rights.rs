@@ -1,8 +1,7 @@
 //! The node enforces the rights of tickets, whatever a client sends.
 
 use holdfast_wire::{
-    AnswerStatus, FEATURE_STAMPS, KeyStatus, Kind, Record, Rights, Stamp, TICKET_BYTES, TicketKind,
-    TransportKind,
+    AnswerStatus, KeyStatus, Kind, Record, Rights, Stamp, TICKET_BYTES, TicketKind, TransportKind,
 };
 
 use crate::block;
@@ -24,8 +23,7 @@ fn tenant_ticket(rig: &Rig, rights: Rights) -> [u8; TICKET_BYTES] {
 
 fn open(rig: &Rig, transport: TransportKind, rights: Rights, durable: bool) -> Caller {
     let mut caller = rig.connect(transport);
-    let mut hello = Caller::hello(transport, &tenant_ticket(rig, rights));
-    hello.features = FEATURE_STAMPS;
+    let hello = Caller::hello(transport, &tenant_ticket(rig, rights));
     assert_eq!(caller.say_hello(&hello).0, AnswerStatus::Ok);
     let mut ticket = rig.ticket(TicketKind::Space);
     (ticket.tenant, ticket.space, ticket.block_bytes) = (TENANT, SPACE, BLOCK_BYTES);

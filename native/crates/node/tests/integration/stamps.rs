@@ -1,14 +1,15 @@
 //! A node acknowledges a durable write only while its promise stands.
 
 use holdfast_wire::{
-    AnswerStatus, FEATURE_STAMPS, KeyStatus, KeysRequest, Kind, ProbeAnswer, ProbeRequest, Record,
-    Stamp, TicketKind, TransportKind,
+    AnswerStatus, BlockId, KeyStatus, KeysRequest, Kind, ProbeAnswer, ProbeRequest, Record, Stamp,
+    TicketKind, TransportKind,
 };
 
 use crate::block;
-use crate::durable::{self, fail, image, over};
+use crate::durable::{fail, image, over};
 use crate::support::frames::{Caller, Frame};
 use crate::support::id_of;
+use crate::support::ops::Block;
 use crate::support::rig::{BLOCK_BYTES, EPOCH, GROUPS, Rig, SPACE, TENANT, sign};
 
 const TCP: TransportKind = TransportKind::Tcp;
@@ -18,11 +19,11 @@ pub fn stamp(counter: u64) -> Stamp {
     Stamp { epoch, counter }
 }
 
-/// A connection that uses stamps, to a durable space with blocks of this size.
+/// A connection to a durable space with blocks of this size.
 pub fn open(rig: &Rig, block_bytes: u32) -> Caller {
     let mut caller = rig.connect(TCP);
     let mut hello = Caller::hello(TCP, &rig.tenant_ticket(TENANT));
-    (hello.node, hello.features) = (0, FEATURE_STAMPS);
+    hello.node = 0;
     caller.say_hello(&hello);
     let mut ticket = rig.ticket(TicketKind::Space);
     (ticket.tenant, ticket.space, ticket.block_bytes) = (TENANT, SPACE, block_bytes);
@@ -32,18 +33,39 @@ pub fn open(rig: &Rig, block_bytes: u32) -> Caller {
 }
 
 pub fn ask(caller: &mut Caller, number: u64, stamp: Stamp) -> Frame {
-    let (space, argument, ids) = (SPACE, 0, &[id_of(number)]);
-    let (keys, mut body) = (
-        KeysRequest {
-            space,
-            argument,
+    caller.probe(&[id_of(number)], stamp)
+}
+
+/// Writes in both of their phases. The counter of a write's stamp is also its tag.
+impl Caller {
+    fn probe(&mut self, ids: &[BlockId], stamp: Stamp) -> Frame {
+        let keys = KeysRequest {
+            space: self.space,
+            argument: 0,
             ids,
-        },
-        Vec::new(),
-    );
-    ProbeRequest { stamp, keys }.encode(&mut body);
-    let request = caller.send(Kind::Probe, &body);
-    caller.answer(Kind::ProbeAnswer, request)
+        };
+        let mut body = Vec::new();
+        ProbeRequest { stamp, keys }.encode(&mut body);
+        let request = self.send(Kind::Probe, &body);
+        self.answer(Kind::ProbeAnswer, request)
+    }
+
+    pub fn prepare(&mut self, counter: u32, ids: &[BlockId]) {
+        let answer = self.probe(ids, stamp(counter.into()));
+        let answer = ProbeAnswer::decode(&answer.body, ids.len()).expect("an answer");
+        assert!(answer.entries.iter().all(|entry| entry.is_granted));
+    }
+
+    pub fn put_stamped(&mut self, counter: u32, blocks: &[Block]) -> Vec<KeyStatus> {
+        let ids: Vec<_> = blocks.iter().map(|block| block.id).collect();
+        self.prepare(counter, &ids);
+        self.put(counter, blocks)
+    }
+
+    pub fn delete_stamped(&mut self, counter: u32, ids: &[BlockId]) -> Vec<KeyStatus> {
+        self.prepare(counter, ids);
+        self.statuses(Kind::Delete, Kind::DeleteAnswer, counter, ids)
+    }
 }
 
 fn probe(caller: &mut Caller, number: u64, stamp: Stamp) -> ProbeAnswer {
@@ -87,12 +109,22 @@ fn a_write_that_was_outbid_is_not_acknowledged() {
 }
 
 #[test]
+fn a_write_without_a_promise_changes_nothing() {
+    let rig = over(&image(), 50);
+    let mut caller = open(&rig, BLOCK_BYTES);
+    assert_eq!(caller.put(1, &[block(1)]), [KeyStatus::Busy]);
+    assert_eq!(caller.put_stamped(2, &[block(1)]), [KeyStatus::Stored]);
+    assert_eq!(caller.delete(&[id_of(1)]), [KeyStatus::Busy]);
+    assert_eq!(record(&mut caller, 1).rank(), (stamp(2), true));
+}
+
+#[test]
 fn a_confirmed_stamp_and_a_tombstone_outlive_a_power_failure() {
     let image = image();
     let rig = over(&image, 50);
-    let stored = durable::open(&rig, TCP).put(9, &[block(1), block(2)]);
-    assert_eq!(stored, [KeyStatus::Stored; 2]);
     let mut caller = open(&rig, BLOCK_BYTES);
+    let stored = caller.put_stamped(1, &[block(1), block(2)]);
+    assert_eq!(stored, [KeyStatus::Stored; 2]);
     assert!(promise(&mut caller, 1, stamp(5)) && promise(&mut caller, 2, stamp(5)));
     let confirmed = caller.statuses(Kind::Confirm, Kind::ConfirmAnswer, 5, &[id_of(1)]);
     assert_eq!(confirmed, [KeyStatus::Present]);

@@ -1,8 +1,8 @@
 //! What a node without a NIC for RDMA says to callers that ask for it.
 
 use holdfast_wire::{
-    AnswerStatus, Endpoint, FEATURE_RDMA, Kind, OfferedGet, OfferedKey, Piece, RdmaRegion,
-    TransportKind,
+    AnswerStatus, Endpoint, FEATURE_RDMA, FEATURE_STAMPS, Kind, OfferedGet, OfferedKey, Piece,
+    RdmaRegion, TransportKind,
 };
 
 use crate::block;
@@ -15,9 +15,12 @@ const TCP: TransportKind = TransportKind::Tcp;
 fn it_does_not_offer_queue_pairs() {
     let rig = Rig::new();
     let mut hello = Caller::hello(TCP, &rig.tenant_ticket(TENANT));
-    hello.features = FEATURE_RDMA;
+    hello.features |= FEATURE_RDMA;
     let (status, welcome) = rig.connect(TCP).say_hello(&hello);
-    assert_eq!((status, welcome.features), (AnswerStatus::Ok, 0));
+    assert_eq!(
+        (status, welcome.features),
+        (AnswerStatus::Ok, FEATURE_STAMPS)
+    );
 }
 
 #[test]

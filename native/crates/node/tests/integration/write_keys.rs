@@ -2,8 +2,8 @@
 
 use holdfast_checksum::crc32c;
 use holdfast_wire::{
-    AnswerStatus, BlockId, FEATURE_STAMPS, KeyStatus, Kind, Rights, SpaceKey, TICKET_BYTES,
-    TicketKind, TransportKind, WriteKey,
+    AnswerStatus, BlockId, KeyStatus, Kind, Rights, SpaceKey, TICKET_BYTES, TicketKind,
+    TransportKind, WriteKey,
 };
 
 use crate::block;
@@ -26,10 +26,9 @@ fn ticket(rig: &Rig, rights: Rights) -> [u8; TICKET_BYTES] {
     sign(&ticket)
 }
 
-fn open(rig: &Rig, transport: TransportKind, features: u64) -> Caller {
+fn open(rig: &Rig, transport: TransportKind) -> Caller {
     let mut caller = rig.connect(transport);
-    let mut hello = Caller::hello(transport, &rig.tenant_ticket(TENANT));
-    hello.features = features;
+    let hello = Caller::hello(transport, &rig.tenant_ticket(TENANT));
     assert_eq!(caller.say_hello(&hello).0, AnswerStatus::Ok);
     caller.bind(&ticket(rig, Rights::from_bits(0b011)));
     caller
@@ -53,8 +52,8 @@ fn put(caller: &mut Caller, transport: TransportKind, name: BlockId, bytes: Vec<
 fn a_reader_can_neither_take_over_nor_outbid_the_promise_of_a_writer() {
     for transport in TRANSPORTS {
         let (rig, (write_key, id)) = (over(&image(), 50), chunk());
-        let mut writer = open(&rig, transport, FEATURE_STAMPS);
-        let mut reader = open(&rig, transport, FEATURE_STAMPS);
+        let mut writer = open(&rig, transport);
+        let mut reader = open(&rig, transport);
         assert!(promise(&mut writer, 1, stamp(TAG.into())));
         let status = put(&mut reader, transport, id, block(2).bytes);
         assert_eq!(status, KeyStatus::Busy);
@@ -75,16 +74,6 @@ fn a_reader_can_neither_take_over_nor_outbid_the_promise_of_a_writer() {
         };
         assert_eq!(confirm(&mut reader, id), KeyStatus::Busy);
         assert_eq!(confirm(&mut writer, write_key), KeyStatus::Present);
-    }
-}
-
-#[test]
-fn a_put_without_stamps_cannot_name_a_block_by_its_id_either() {
-    for transport in TRANSPORTS {
-        let (rig, (_, id)) = (over(&image(), 50), chunk());
-        let mut reader = open(&rig, transport, 0);
-        put(&mut reader, transport, id, block(2).bytes);
-        assert_eq!(reader.exists(&[id]), [false]);
     }
 }
 

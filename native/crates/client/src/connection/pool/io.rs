@@ -258,9 +258,9 @@ impl ConnectionPool {
             peer.counters.hits += request.results.iter().filter(is_hit).count() as u64;
         }
         if let Some(probed) = &request.probed
-            && !probed.answer.text.is_empty()
+            && !probed.text.is_empty()
         {
-            peer.last_error.clone_from(&probed.answer.text);
+            peer.last_error.clone_from(&probed.text);
         }
         peer.counters.corrupt += request.corrupt.len() as u64;
         for (id, write_id) in &request.corrupt {

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use holdfast_quorum::{Holder, Reply, Rules};
-use holdfast_wire::{KeyStatus, Stamp};
+use holdfast_wire::{KeyStatus, ProbeAnswer, Stamp};
 
 use crate::ops::merge::Seen;
 use crate::ops::operation::OperationKind;
-use crate::ops::request::{Probed, RequestKind};
+use crate::ops::request::RequestKind;
 
 /// The phase of a key's current attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,8 +28,6 @@ pub(super) struct Asked {
     pub(super) is_open: bool,
     /// The failure that has taken the holder out of this attempt.
     pub(super) failure: Option<KeyStatus>,
-    /// Whether the holder runs an older release that does not support stamps.
-    pub(super) is_unstamped: bool,
     /// Whether the holder has acknowledged the write.
     pub(super) is_written: bool,
     /// Whether the block may be read from this holder.
@@ -112,16 +110,14 @@ impl DurableKey {
         (asked.is_open, asked.failure) = (false, Some(status));
     }
 
-    pub(super) fn note_probed(&mut self, holder: usize, probed: &Probed, at: usize) {
-        let (answer, asked) = (&probed.answer, &mut self.asked[holder]);
+    pub(super) fn note_probed(&mut self, holder: usize, answer: &ProbeAnswer, at: usize) {
         let entry = answer.entries[at];
         self.was_heard = true;
         if !entry.is_granted {
             self.is_outbid = true;
             return self.note_failure(holder, KeyStatus::Busy);
         }
-        asked.is_open = false;
-        asked.is_unstamped = probed.is_unstamped;
+        self.asked[holder].is_open = false;
         self.holders[holder].reply = Some(Reply {
             trust: answer.trust,
             record: entry.record,
@@ -129,18 +125,13 @@ impl DurableKey {
     }
 
     pub(super) fn note_written(&mut self, holder: usize, kind: RequestKind, status: KeyStatus) {
-        use KeyStatus::{Busy, Hit, Miss, Present, Stored, Unknown};
+        use KeyStatus::{Hit, Miss, Present, Stored, Unknown};
         self.has_stored |= kind == RequestKind::Put && matches!(status, Stored | Unknown);
-        match (kind, status) {
-            // A node without stamp support has stored some block for this key since the probe. Fail
-            // the attempt, so that the next probe finds out which block.
-            (RequestKind::Put, Present) => self.note_failure(holder, Busy),
-            (_, Stored | Present | Hit | Miss) => {
-                let asked = &mut self.asked[holder];
-                (asked.is_open, asked.is_written) = (false, true);
-            }
-            _ => self.note_failure(holder, status),
+        if !matches!(status, Stored | Present | Hit | Miss) {
+            return self.note_failure(holder, status);
         }
+        let asked = &mut self.asked[holder];
+        (asked.is_open, asked.is_written) = (false, true);
     }
 
     /// Whether the chunks might belong to different blocks: all holders have answered, but no

@@ -88,7 +88,7 @@ pub(crate) struct DurableCoordinator {
 impl DurableCoordinator {
     pub(crate) fn record_response(&mut self, request: &Request) {
         if let Some(probed) = &request.probed {
-            self.last_stamp = self.last_stamp.max(probed.answer.highest);
+            self.last_stamp = self.last_stamp.max(probed.highest);
         }
     }
 
@@ -199,10 +199,7 @@ impl Running {
         status: KeyStatus,
     ) -> bool {
         if let Some(probed) = request.probed.as_ref().filter(|_| at == 0) {
-            let room = (
-                probed.answer.free_blocks,
-                status_of_refusal(probed.answer.refusal),
-            );
+            let room = (probed.free_blocks, status_of_refusal(probed.refusal));
             self.durable_call().rooms.insert(node, room);
         }
         let key = request.keys[at];

@@ -68,16 +68,9 @@ impl Running {
         let sums: Vec<u32> = sums.step_by(self.ids.len()).copied().collect();
         let call = self.durable_call();
         let (rules, state) = (call.rules, &mut call.keys[key as usize]);
-        // All parts of a block need the same digest, so use none if some node cannot store one.
-        let has_digest = state.asked.iter().all(|asked| !asked.is_unstamped);
-        let digest = if has_digest {
-            call.digests[key as usize]
-        } else {
-            0
-        };
         let (holders, sums) = (&state.holders, &sums);
         let (digest, steps) = match (Poll { rules, holders }).plan_put(&Proposal {
-            digest,
+            digest: call.digests[key as usize],
             checksums: sums,
         }) {
             PutPlan::Refuse => return self.decide(key, KeyStatus::Refused),
@@ -98,10 +91,6 @@ impl Running {
             let asked = &mut state.asked[holder];
             let (kind, slot) = match step {
                 _ if asked.failure.is_some() => continue,
-                Step::Confirm if asked.is_unstamped => {
-                    asked.is_written = true;
-                    continue;
-                }
                 Step::Confirm => (RequestKind::Confirm, None),
                 Step::Store(shard) => {
                     (call.rooms.entry(asked.node)).and_modify(|(blocks, _)| *blocks -= 1);
@@ -147,15 +136,12 @@ impl DurableKey {
         kind == OperationKind::Put && !self.has_seen_records
     }
 
-    /// Excludes from a put the owners that have no room, or that cannot replace their block.
+    /// Excludes from a put the owners that have no room.
     fn note_refusals(&mut self, steps: &[(usize, Step)], rooms: &Numbered<u64, (u32, KeyStatus)>) {
         for (holder, _) in steps.iter().filter(|(_, step)| *step != Step::Confirm) {
             let asked = &mut self.asked[*holder];
             let room = rooms.get(&asked.node).filter(|(blocks, _)| *blocks == 0);
-            let cannot_replace = asked.is_unstamped && self.holders[*holder].content().is_some();
-            asked.failure = cannot_replace
-                .then_some(KeyStatus::Refused)
-                .or(room.map(|(_, refusal)| *refusal));
+            asked.failure = room.map(|(_, refusal)| *refusal);
         }
     }
 

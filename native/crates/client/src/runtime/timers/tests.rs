@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use holdfast_wire::limits::REQUESTS_IN_FLIGHT_MAX;
-use holdfast_wire::{HEADER_BYTES, Header, Kind, TICKET_BYTES, Welcome};
+use holdfast_wire::{FEATURE_STAMPS, HEADER_BYTES, Header, Kind, TICKET_BYTES, Welcome};
 
 use super::*;
 use crate::{Client, ClientConfig, ClusterMap, NodeEntry, TransportChoice};
@@ -19,7 +19,7 @@ fn handshake() -> Vec<u8> {
         version: 1,
         version_min: 1,
         version_max: 1,
-        features: 0,
+        features: FEATURE_STAMPS,
         cluster: CLUSTER,
         node: NODE,
         incarnation: 1,

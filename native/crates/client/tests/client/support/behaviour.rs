@@ -1,4 +1,4 @@
-use holdfast_wire::FEATURE_RDMA;
+use holdfast_wire::{FEATURE_RDMA, FEATURE_STAMPS};
 
 /// What the node does with the requests that follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -6,6 +6,8 @@ pub enum Behaviour {
     Honest,
     /// Honest, without a network card for RDMA.
     WithoutCard,
+    /// Greets like a node of release 0.1.0, without stamps.
+    Outdated,
     /// Reads requests and answers nothing; greets once it is told to go on.
     Silent,
     /// Honest on the connections that it has; greets on no other until it is told to go on.
@@ -38,8 +40,9 @@ impl Behaviour {
     /// What it offers to those who connect.
     pub fn features(self) -> u64 {
         match self {
-            Self::WithoutCard => 0,
-            _ => FEATURE_RDMA,
+            Self::Outdated => 0,
+            Self::WithoutCard => FEATURE_STAMPS,
+            _ => FEATURE_STAMPS | FEATURE_RDMA,
         }
     }
 

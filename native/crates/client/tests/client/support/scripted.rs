@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use holdfast_checksum::crc32c;
 use holdfast_wire::{
     AnswerStatus, BlockAnswer, BlockId, EXISTS_TOUCHES, GetAnswer, HEADER_BYTES, Header, Hello,
-    KeyStatus, KeysRequest, Kind, PutDone, PutGrant, PutRequest, RdmaRegion, Refusal, StatAnswer,
-    StatEntry, Verdict, Welcome, bitmap_set,
+    KeyStatus, KeysRequest, Kind, PutDone, PutGrant, PutRequest, RdmaRegion, Refusal, Stamp,
+    StatAnswer, Verdict, Welcome, bitmap_set,
 };
 
+mod records;
 pub mod remote;
 
 pub use super::behaviour::Behaviour;
@@ -29,6 +30,8 @@ struct Stored {
     bytes: Vec<u8>,
     crc: u32,
     write_id: u32,
+    stamp: Stamp,
+    digest: u32,
 }
 
 struct Script {
@@ -36,6 +39,7 @@ struct Script {
     behaviour: Mutex<Behaviour>,
     changed: Condvar,
     blocks: Mutex<HashMap<BlockId, Stored>>,
+    promises: Mutex<HashMap<BlockId, Stamp>>,
     streams: Mutex<Vec<TcpStream>>,
     connections: AtomicU64,
     requests: AtomicU64,
@@ -61,6 +65,7 @@ impl ScriptedNode {
             behaviour: Mutex::new(Behaviour::Honest),
             changed: Condvar::new(),
             blocks: Mutex::default(),
+            promises: Mutex::default(),
             streams: Mutex::default(),
             connections: AtomicU64::new(0),
             requests: AtomicU64::new(0),
@@ -199,6 +204,8 @@ impl Script {
                 Kind::Connect => self.connect(&mut stream, &header, &body)?,
                 Kind::Offer => self.take_offer(&mut stream, &header, &body)?,
                 Kind::Withdraw => self.forget_offer(&mut stream, &header, &body)?,
+                Kind::Probe => self.probe(&mut stream, &header, &body)?,
+                Kind::Confirm => self.confirm(&mut stream, &header, &body)?,
                 Kind::Put => {
                     self.requests.fetch_add(1, Ordering::SeqCst);
                     self.grant(&mut stream, &header, &body, &mut waiting)?;
@@ -246,7 +253,7 @@ impl Script {
         let request = KeysRequest::decode(body).map_err(io::Error::other)?;
         let mut blocks = self.blocks.lock().expect("lock");
         let mut out = Vec::new();
-        if self.behaviour() == Behaviour::NotOwner && header.kind != Kind::Stat {
+        if self.behaviour() == Behaviour::NotOwner {
             let kind = Kind::try_from(header.kind as u8 | 0x80).map_err(io::Error::other)?;
             let mut refusal = Header::new(kind, header.request);
             refusal.status = AnswerStatus::StaleEpoch;
@@ -281,17 +288,7 @@ impl Script {
             }
             Kind::Stat => {
                 for id in request.ids {
-                    let stored = blocks.get(id);
-                    let entry = StatEntry {
-                        status: status_of(stored.is_some()),
-                        position_class: 0,
-                        touches: 0,
-                        pinned: false,
-                        crc: stored.map_or(0, |it| it.crc),
-                        write_id: stored.map_or(0, |it| it.write_id),
-                        age_ms: 0,
-                    };
-                    StatAnswer::push(&mut out, &entry);
+                    StatAnswer::push(&mut out, &records::stat(blocks.get(id)));
                 }
                 answer(stream, Kind::StatAnswer, header, &out)
             }
@@ -379,6 +376,7 @@ impl Script {
             let verdict = match self.behaviour() {
                 Behaviour::Busy => Verdict::Busy,
                 Behaviour::NotOwner => Verdict::NotOwner,
+                _ if self.promised(&entry.id, put.write_id).is_some() => Verdict::Want,
                 _ if blocks.contains_key(&entry.id) => Verdict::Present,
                 _ => Verdict::Want,
             };
@@ -427,10 +425,13 @@ impl Script {
             let claimed = &checksums[place * 4..][..4];
             stored.push(claimed == crc.to_le_bytes());
             if stored[place] {
+                let stamp = self.promised(&put.entries[*at].id, put.write_id);
                 let block = Stored {
                     bytes: bytes.to_vec(),
                     crc,
                     write_id: put.write_id,
+                    stamp: stamp.unwrap_or_default(),
+                    digest: stamp.map_or(0, |_| put.entries[*at].position),
                 };
                 let mut all = self.blocks.lock().expect("lock");
                 all.insert(put.entries[*at].id, block);

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use holdfast_transport::{Interest, Mapping, Stream, wait};
 use holdfast_wire::{
-    AnswerStatus, BindRequest, HEADER_BYTES, Header, Hello, Kind, Refusal, TICKET_BYTES,
-    TransportKind, VERSION_MAX, VERSION_MIN, ViewAnnounce, Welcome,
+    AnswerStatus, BindRequest, FEATURE_FLASH, FEATURE_STAMPS, HEADER_BYTES, Header, Hello, Kind,
+    Refusal, TICKET_BYTES, TransportKind, VERSION_MAX, VERSION_MIN, ViewAnnounce, Welcome,
 };
 
 use super::WAIT_MAX;
@@ -225,7 +225,7 @@ impl Caller {
         Hello {
             version_min: VERSION_MIN,
             version_max: VERSION_MAX,
-            features: 0,
+            features: FEATURE_STAMPS | FEATURE_FLASH,
             cluster: CLUSTER,
             node: NODE,
             client: [1; 16],

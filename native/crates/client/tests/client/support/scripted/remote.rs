@@ -144,6 +144,8 @@ impl Script {
                 bytes,
                 crc: entry.crc,
                 write_id: put.write_id,
+                stamp: Default::default(),
+                digest: 0,
             };
             self.blocks.lock().expect("lock").insert(entry.id, stored);
             PutDone::push(&mut out, KeyStatus::Stored);
