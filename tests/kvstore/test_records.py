@@ -54,6 +54,29 @@ def test_decompression_is_bounded(codec):
         list(decode_batches(encode_batch(RECORDS, compression=codec), expanded_bytes_max=65_536))
 
 
+def test_the_records_before_a_damaged_one_are_read_and_the_error_names_it():
+    batch = encode_batch([Record(b"value", timestamp_ms=1)] * 2)
+    records = decode_batches(resealed(batch, len(batch) - 12, b"\x7e"))
+    assert next(records).value == b"value"
+    with pytest.raises(
+        Corrupt, match="at offset 0 is not valid: record 1 does not have the length"
+    ):
+        next(records)
+
+
+def test_the_headers_of_a_record_are_bounded():
+    headers = [("", None)] * 65_536
+    assert len(next(decode_batches(encode_batch([Record(b"", None, headers)]))).headers) == 65_536
+    with pytest.raises(Corrupt, match="record 0 has more than 65536 headers"):
+        next(decode_batches(encode_batch([Record(b"", None, [*headers, ("", None)])])))
+
+
+def test_a_header_name_that_is_not_utf_8_is_replaced():
+    batch = encode_batch([Record(b"", None, [("ab", None)])])
+    (record,) = decode_batches(resealed(batch, len(batch) - 2, b"\xff"))
+    assert record.headers == (("a\ufffd", None),)
+
+
 @given(st.binary(max_size=20))
 def test_keys_go_where_the_java_client_puts_them(key):
     assert partition_for(key, 1000) == (murmur2(key) & 0x7FFFFFFF) % 1000

@@ -13,10 +13,8 @@ from holdfast_kvstore.errors import Corrupt, InvalidArgument
 from holdfast_kvstore.streams import batches
 from holdfast_kvstore.streams.batches import HEADER, Data
 from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX
-from holdfast_native import RecordsError, compress_records, decompress_records
+from holdfast_native import RecordsError, compress_records, decompress_records, read_record
 
-_VARINT_BITS_MAX = 70
-_HEADERS_MAX = 65_536
 _SEARCHED_RECORDS_MAX = 65_536
 _SEARCHED_BYTES_MAX = 16 << 20
 CODECS = (None, "gzip", "snappy", "lz4", "zstd")
@@ -90,11 +88,9 @@ def decode_batches(
     view = memoryview(data)
     for start, end, _ in batches.frames(view):
         try:
-            header = batches.header_of(view[start:end])
-            yield from _records(
-                _body(view[start:end], header, expanded_bytes_max), header, partition
-            )
-        except (IndexError, InvalidArgument, Corrupt, RecordsError) as error:
+            batches.header_of(view[start:end])
+            yield from _records(view[start:end], expanded_bytes_max, partition)
+        except (InvalidArgument, RecordsError) as error:
             offset = int.from_bytes(view[start : start + 8])
             raise Corrupt(f"the record batch at offset {offset} is not valid: {error}") from None
 
@@ -112,8 +108,9 @@ def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, in
         if header.timestamp_max < timestamp_ms or last_offset < offset_min:
             continue
         if count <= _SEARCHED_RECORDS_MAX:
-            with contextlib.suppress(IndexError, Corrupt, RecordsError):
-                for offset, time_ms in _times(view[start:end], header):
+            with contextlib.suppress(RecordsError):
+                for it in _records(view[start:end], _SEARCHED_BYTES_MAX, with_headers=False):
+                    offset, time_ms = it.offset or 0, it.timestamp_ms or 0
                     if offset >= offset_min and timestamp_ms <= time_ms <= header.timestamp_max:
                         return offset, time_ms
                 if header.offset < offset_min:  # Any match was before `offset_min`.
@@ -122,52 +119,16 @@ def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, in
     return None
 
 
-def _times(batch: memoryview, header: batches.Header) -> Iterator[tuple[int, int]]:
-    body, at = _body(batch, header, _SEARCHED_BYTES_MAX), 0
+def _records(
+    batch: memoryview, bytes_max: int, partition: int | None = None, *, with_headers: bool = True
+) -> Iterator[Record]:
+    head, at = bytes(batch[: HEADER.size]), 0
+    header = batches.Header._make(HEADER.unpack(head))
+    codec = header.attributes & batches.CODEC_MASK
+    body = decompress_records(codec, batch[HEADER.size :], bytes_max)
     for index in range(header.records):
-        length, at = _read_varint(body, at)
-        yield _read_position(body, at, header, index)[:2]
-        at += length
-
-
-def _body(batch: memoryview, header: batches.Header, bytes_max: int) -> bytes:
-    return decompress_records(
-        header.attributes & batches.CODEC_MASK, batch[HEADER.size :], bytes_max
-    )
-
-
-def _read_position(
-    body: bytes, at: int, header: batches.Header, index: int
-) -> tuple[int, int, int]:
-    """Returns the offset and the time of a record, and where its key starts."""
-    time_delta, at = _read_varint(body, at + 1)
-    offset_delta, at = _read_varint(body, at)
-    has_gaps = header.records <= header.last_offset_delta
-    offset = header.offset + (offset_delta if has_gaps else index)
-    if header.attributes & batches.LOG_APPEND_TIME:
-        return offset, header.timestamp_max, at
-    return offset, header.first_timestamp + time_delta, at
-
-
-def _records(body: bytes, header: batches.Header, partition: int | None) -> Iterator[Record]:
-    at = 0
-    for index in range(header.records):
-        length, at = _read_varint(body, at)
-        end = at + length
-        offset, timestamp_ms, at = _read_position(body, at, header, index)
-        key, at = _read_sized(body, at)
-        value, at = _read_sized(body, at)
-        count, at = _read_varint(body, at)
-        if count > _HEADERS_MAX:
-            raise Corrupt(f"record {index} has more than {_HEADERS_MAX} headers")
-        headers = []
-        for _ in range(count):
-            name, at = _read_sized(body, at)
-            content, at = _read_sized(body, at)
-            headers.append(((name or b"").decode(errors="replace"), content))
-        if at != end or end > len(body):
-            raise Corrupt(f"record {index} does not have the length that it states")
-        yield Record(value, key, tuple(headers), timestamp_ms, partition, offset)
+        value, key, headers, time_ms, offset, at = read_record(head, body, index, at, with_headers)
+        yield Record(value, key, headers, time_ms, partition, offset)
 
 
 def checked_record(record: object) -> Record:
@@ -226,24 +187,6 @@ def _varint(number: int) -> bytes:
         rest >>= 7
     encoded.append(rest)
     return bytes(encoded)
-
-
-def _read_sized(body: bytes, at: int) -> tuple[bytes | None, int]:
-    length, at = _read_varint(body, at)
-    return (None, at) if length < 0 else (body[at : at + length], at + length)
-
-
-def _read_varint(body: bytes, at: int) -> tuple[int, int]:
-    byte = body[at]
-    number, shift = byte & 0x7F, 7
-    while byte > 0x7F:
-        if shift >= _VARINT_BITS_MAX:
-            raise Corrupt("a number is too long")
-        at += 1
-        byte = body[at]
-        number |= (byte & 0x7F) << shift
-        shift += 7
-    return number >> 1 ^ -(number & 1), at + 1
 
 
 def codec_number(codec: str | None) -> int:

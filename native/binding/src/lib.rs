@@ -89,7 +89,7 @@ mod _native {
     use crate::record_columns::RecordColumns;
     #[pymodule_export]
     use crate::records::{
-        KeyMap, compress_records, decompress_records, inspect_batch, place_batches,
+        KeyMap, compress_records, decompress_records, inspect_batch, place_batches, read_record,
     };
     #[pymodule_export]
     use crate::region::Region;

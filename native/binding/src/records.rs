@@ -4,13 +4,15 @@ use holdfast_records::{self as records, Codec, Error, Placement};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyTuple};
 
 use crate::buffers::bytes_of;
 use crate::errors::{RecordsError, RecordsTooLargeError};
 
 /// Work on fewer bytes than this keeps the GIL, because reacquiring it can cost more than the work.
 const DETACH_BYTES: usize = 64 << 10;
+/// The most headers of one record that become Python objects, which are far larger.
+const HEADERS_MAX: usize = 65_536;
 
 pub(crate) fn raised(error: Error) -> PyErr {
     match error {
@@ -37,6 +39,32 @@ pub fn decompress_records(
     let data = bytes_of(&data)?;
     let expanded = py.detach(|| Codec::of(codec)?.decompress(data, bytes_max));
     Ok(PyBytes::new(py, &expanded.map_err(raised)?).unbind())
+}
+
+/// Decodes the record that starts at byte `at` of a batch's decompressed records.
+#[pyfunction]
+pub fn read_record<'py>(
+    py: Python<'py>,
+    header: &[u8],
+    body: &[u8],
+    index: u32,
+    at: usize,
+    with_headers: bool,
+) -> PyResult<Bound<'py, PyTuple>> {
+    let mut rest = body.get(at..).unwrap_or_default();
+    let (offset, it) =
+        records::take_record(header.try_into()?, &mut rest, index).map_err(raised)?;
+    if it.headers().nth(HEADERS_MAX).is_some() {
+        let text = format!("record {index} has more than {HEADERS_MAX} headers");
+        return Err(RecordsError::new_err(text));
+    }
+    let headers = it.headers().take_while(|_| with_headers);
+    let headers = headers.map(|(name, value)| (String::from_utf8_lossy(name), value));
+    let (headers, end) = (
+        PyTuple::new(py, Vec::from_iter(headers))?,
+        at + it.bytes.len(),
+    );
+    (it.value, it.key, headers, it.timestamp, offset as i64, end).into_pyobject(py)
 }
 
 /// Checks every record of a batch.

@@ -81,6 +81,7 @@ from holdfast_native._native import (
     rdma_devices,
     rdma_ports,
     rdma_subnets,
+    read_record,
     repaired_parquet_footer,
     sound_parquet_footer,
 )
@@ -166,6 +167,7 @@ __all__ = [
     "rdma_devices",
     "rdma_ports",
     "rdma_subnets",
+    "read_record",
     "repaired_parquet_footer",
     "sound_parquet_footer",
 ]

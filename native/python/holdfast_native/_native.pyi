@@ -1056,6 +1056,11 @@ class RecordsTooLargeError(RecordsError): ...
 
 def compress_records(codec: int, data: bytes) -> bytes: ...
 def decompress_records(codec: int, data: Buffer, bytes_max: int) -> bytes: ...
+def read_record(
+    header: bytes, body: bytes, index: int, at: int, with_headers: bool
+) -> tuple[bytes | None, bytes | None, tuple[tuple[str, bytes | None], ...], int, int, int]:
+    """Returns value, key, headers, time, offset and end of the record at byte `at`."""
+
 def inspect_batch(batch: Buffer, expanded_bytes_max: int) -> tuple[int, int, bool]:
     """Returns the least and the largest timestamp, and whether a record lacks a key."""
 

@@ -26,12 +26,15 @@ const NO_TIMESTAMP: i64 = -1;
 pub(crate) struct Batch<'a>(pub &'a [u8]);
 
 /// One record of a batch.
-pub(crate) struct Record<'a> {
+pub struct Record<'a> {
     /// The whole encoded record, including its length prefix.
     pub bytes: &'a [u8],
-    pub offset_delta: i32,
+    pub(crate) offset_delta: i32,
+    /// The Unix time in milliseconds.
     pub timestamp: i64,
+    /// The key, unless it is null.
     pub key: Option<&'a [u8]>,
+    /// The value, unless it is null.
     pub value: Option<&'a [u8]>,
     /// The encoded headers (pairs of name and value), without their count.
     pub header_bytes: &'a [u8],
@@ -50,6 +53,7 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// Returns the name and the value of each header.
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
         let mut rest = Cursor(self.header_bytes);
         std::iter::from_fn(move || Some((rest.sized()??, rest.sized()?)))
@@ -102,29 +106,13 @@ impl<'a> Batch<'a> {
             .decompress(&self.0[HEADER_BYTES..], expanded_bytes_max)
     }
 
-    /// Returns the records of `body` with their offsets. The records are numbered consecutively,
-    /// unless the batch has gaps. In that case, each record's stored offset delta is used.
+    /// Returns the records of `body` with their offsets.
     pub fn records<'b>(
         self,
-        body: &'b [u8],
+        mut body: &'b [u8],
     ) -> impl Iterator<Item = Result<(u64, Record<'b>), Error>> + use<'b> {
-        let first_timestamp = i64::from_be_bytes(self.field(FIRST_TIMESTAMP));
-        let append_time = (self.attributes() & LOG_APPEND_TIME != 0)
-            .then(|| i64::from_be_bytes(self.field(TIMESTAMP_MAX)));
-        let (first, has_gaps) = (self.offset(), self.count() <= self.last_offset_delta());
-        let mut rest = Cursor(body);
-        (0..self.count() as u32).map(move |index| {
-            let Some(mut record) = rest.record(first_timestamp) else {
-                return Err(Error::Record(index));
-            };
-            record.timestamp = append_time.unwrap_or(record.timestamp);
-            let delta = if has_gaps {
-                record.offset_delta as u32
-            } else {
-                index
-            };
-            Ok((first.wrapping_add(delta.into()), record))
-        })
+        let header = self.field(0);
+        (0..self.count() as u32).map(move |index| take_record(&header, &mut body, index))
     }
 
     /// Calls `visit` with each record of `body`, and checks that they are in order and fill it.
@@ -146,6 +134,30 @@ impl<'a> Batch<'a> {
         let is_all = length == body.len() && previous == last;
         is_all.then_some(()).ok_or(Error::Record(count - 1))
     }
+}
+
+/// Takes record `index` of a batch from the front of `rest`, and returns it with its offset.
+/// Records are numbered consecutively, unless the batch has gaps. Then their offset deltas count.
+#[inline]
+pub fn take_record<'a>(
+    header: &[u8; HEADER_BYTES],
+    rest: &mut &'a [u8],
+    index: u32,
+) -> Result<(u64, Record<'a>), Error> {
+    let batch = Batch(header);
+    let Some(mut record) = Cursor(rest).record(i64::from_be_bytes(batch.field(FIRST_TIMESTAMP)))
+    else {
+        return Err(Error::Record(index));
+    };
+    *rest = &rest[record.bytes.len()..];
+    if batch.attributes() & LOG_APPEND_TIME != 0 {
+        record.timestamp = i64::from_be_bytes(batch.field(TIMESTAMP_MAX));
+    }
+    let delta = match batch.count() <= batch.last_offset_delta() {
+        true => record.offset_delta as u32,
+        false => index,
+    };
+    Ok((batch.offset().wrapping_add(delta.into()), record))
 }
 
 struct Cursor<'a>(&'a [u8]);

@@ -7,7 +7,7 @@ mod codec;
 mod columns;
 mod compaction;
 
-pub use batch::{Contents, Placement, inspect, place};
+pub use batch::{Contents, Placement, Record, inspect, place, take_record};
 pub use codec::Codec;
 pub use columns::{Column, Kind, RecordColumns};
 pub use compaction::{Cleaned, KeyMap};
