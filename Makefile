@@ -79,7 +79,8 @@ load: install build/locust.stamp  ## load several tenants with locust (ONLY=); w
 simulate-scale: install  ## the control plane of a large cluster (NODES= TENANTS=); writes build/scale.json
 	@$(PYTHON) -m bench.scale $(if $(NODES),--nodes $(NODES)) $(if $(TENANTS),--tenants $(TENANTS))
 
-cargo_test := cargo test $(NATIVE) --release --workspace --exclude holdfast-native --quiet
+cargo_test := cargo test $(NATIVE) --release --workspace --exclude holdfast-native \
+	--exclude holdfast-bench-binding --quiet
 # SECURE=1 turns on TLS and encryption at rest in the clusters of `test` and `chaos`.
 export HOLDFAST_SECURE := $(or $(SECURE),$(HOLDFAST_SECURE))
 # WORKERS= pytest processes (two for each core, and one more). tests/support/selection.py makes the groups.

@@ -11,8 +11,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 import holdfast
+from bench import native
 from holdfast_kvstore.policies import TIMES
-from holdfast_native import raw_fill
 
 Transport = Literal["auto", "tcp", "shm"]
 
@@ -73,7 +73,7 @@ def keys(first: int, count: int) -> NDArray[np.uint8]:
 def source(nbytes: int, seed: int) -> NDArray[np.uint8]:
     """Incompressible bytes, uint8[nbytes]."""
     memory = np.empty(nbytes, np.uint8)
-    raw_fill(memory.data, seed)
+    native.raw_fill(memory.data, seed)
     return memory
 
 
@@ -93,7 +93,7 @@ def load_set(
     memory = np.frombuffer(region.memory, np.uint8)
     for batch, first in enumerate(range(0, blocks, BATCH)):
         count = min(BATCH, blocks - first)
-        raw_fill(memory.data, seed + batch)
+        native.raw_fill(memory.data, seed + batch)
         segments = region.blocks(block_bytes, range(count))
         result = space.put(keys(first, count), segments)
         if result.stored != count:

@@ -1,27 +1,21 @@
 """Erasure-coded stripes on one thread, against another code and against memory itself.
 
-The measures are an example of the native workspace, so that the other code is no part of wheels.
+The measures are an example in bench/native, so that the other code is no part of wheels.
 """
 
 from __future__ import annotations
 
-import subprocess
-from pathlib import Path
-
 import numpy as np
 
+from bench.examples import run_example
 from bench.figure import Bound, Figure
-
-ROOT = Path(__file__).resolve().parents[1]
-# Building it takes most of a minute the first time.
-TIMEOUT_S = 900
 
 Rates = dict[str, list[float]]
 
 
 def measure(rounds: int) -> list[Figure]:
     """Figures of encoding; rates of rebuilding stand beside them."""
-    kernel, rates = parse(_run(rounds))
+    kernel, rates = parse(run_example("stripe_rates", str(rounds)))
     return [
         Figure(
             "ec_encode_vs_rs_simd",
@@ -70,19 +64,6 @@ def parse(text: str) -> tuple[str, Rates]:
     lines = [line.split() for line in text.splitlines() if line]
     rates = {name: [float(rate) for rate in rest] for name, *rest in lines if name != "kernel"}
     return next(rest[0] for name, *rest in lines if name == "kernel"), rates
-
-
-def _run(rounds: int) -> str:
-    command = ["cargo", "run", "--manifest-path", str(ROOT / "native/Cargo.toml"), "--locked"]
-    command += ["--release", "--quiet", "-p", "holdfast-erasure", "--example", "stripe_rates"]
-    done = subprocess.run(
-        [*command, "--", str(rounds)],
-        check=True,
-        stdout=subprocess.PIPE,
-        text=True,
-        timeout=TIMEOUT_S,
-    )
-    return done.stdout
 
 
 def _ratios(rates: Rates, ours: str, limit: str) -> list[float]:

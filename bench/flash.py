@@ -2,7 +2,7 @@
 
 Limits are taken from a twin of the node's own flash file, in places that were last written
 when ours were: the host of a virtual disk may have the newest in its memory, and be three times as
-fast there. Plain reads and writes are examples of the native workspace. The wire is measured anew
+fast there. Plain reads and writes are examples in bench/native. The wire is measured anew
 beside each of them: it takes processor time, which other work takes away, too.
 """
 
@@ -21,6 +21,7 @@ import numpy as np
 import numpy.typing as npt
 
 import holdfast
+from bench import native
 from bench.batches import (
     BATCH_BYTES,
     BLOCK_BYTES,
@@ -37,7 +38,6 @@ from bench.examples import ROOT, run_example
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
 from bench.raw_peer import SEED, raw_peer
-from holdfast_native import RawProbe
 
 TIMEOUT_S = 900
 ARENA_MIB = 512
@@ -60,7 +60,7 @@ def measure(pairs: int, sample_bytes: int) -> list[Figure]:
         flash, twin = Path(folder) / "data-1" / "flash", Path(folder) / "twin"
         flash.parent.mkdir()
         _write_side_by_side(flash, twin, file_mib)
-        probe = RawProbe(peer.address)
+        probe = native.RawProbe(peer.address)
         layout = holdfast.LocalLayout(arena_mib=ARENA_MIB, flash_mib=file_mib)
         with holdfast.LocalCluster(layout, folder) as local:
             with local.connect(transport="tcp", connections_per_node=1) as cluster:
@@ -115,7 +115,7 @@ def _plain(path: Path, what: str, parts: int, nbytes: int) -> Callable[[int], fl
 
     def seconds(sync_mib: int) -> float:
         numbers = (next(firsts), count, IN_FLIGHT * BATCH, sync_mib)
-        taken = float(run_example("flash", "raw_disk", what, str(path), *map(str, numbers)))
+        taken = float(run_example("raw_disk", what, str(path), *map(str, numbers)))
         # The next sample must not pay for what this one left in the drive's cache.
         _sync(path)
         return taken
@@ -138,7 +138,7 @@ def _sync(path: Path) -> None:
 def _get_pairs(
     local: holdfast.LocalCluster,
     disk: Callable[[], float],
-    probe: RawProbe,
+    probe: native.RawProbe,
     pairs: int,
     sample_bytes: int,
 ) -> Pairs:
@@ -164,7 +164,7 @@ def _put_figures(
     here: Bed,
     flash: Path,
     write: Callable[[int], float],
-    probe: RawProbe,
+    probe: native.RawProbe,
     pairs: int,
     sample_bytes: int,
 ) -> list[Figure]:
@@ -253,7 +253,7 @@ def _written_bytes(process: int) -> int:
 def _restart() -> Figure:
     """Seconds to open a store, as the slope between two sizes, so that other costs drop out."""
     with tempfile.TemporaryDirectory(dir=ROOT / "build") as folder:
-        text = run_example("flash", "restart_time", folder)
+        text = run_example("restart_time", folder)
     slopes = [line.split() for line in text.splitlines() if "slope" in line]
     per_tb = float(slopes[0][2]) / TB_PER_TIB
     beside = {"a million records": f"{slopes[0][4]} s", "of 64 KiB": f"{slopes[1][4]} s"}
@@ -266,7 +266,7 @@ def _amplification() -> list[Figure]:
         for request in read_requests(BLOCKS):
             trace.write(f'{{"hash_ids": [{", ".join(map(str, request))}]}}\n')
         trace.flush()
-        last = run_example("flash", "replay_flash", trace.name, "20").splitlines()[-1].split()
+        last = run_example("replay_flash", trace.name, "20").splitlines()[-1].split()
     beside = {"a byte put": last[4]}
     bound = Bound(1.3, 1.1, at_least=False)
     return [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import holdfast_native
+from bench import native
 from bench.bed import MIB
 from bench.figure import Bound, Figure
 
@@ -14,7 +14,7 @@ EXTENT_BYTES = 16 * MIB
 def measure(blocks: int) -> list[Figure]:
     """Bytes a block while the engine fills up, and while half of it is replaced by eviction."""
     arena_bytes = -(-blocks * BLOCK_BYTES // EXTENT_BYTES) * EXTENT_BYTES
-    engine = holdfast_native.Engine(
+    engine = native.Engine(
         arena_bytes=arena_bytes,
         block_bytes=BLOCK_BYTES,
         extent_bytes=EXTENT_BYTES,

@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import numpy as np
 
+from bench import native
 from bench.bed import SET_BYTES, bed, keys, load_set
 from bench.figure import Bound, Figure
 from bench.pairs import sample_seconds
 from bench.raw_peer import SEED, raw_peer
-from holdfast_native import RawProbe
 
 BLOCK_BYTES = 64 << 10
 BLOCKS = SET_BYTES // BLOCK_BYTES
@@ -38,7 +38,7 @@ def _ratios(spin_us: int, pairs: int, gets: int) -> tuple[list[float], dict[str,
         place = region.blocks(BLOCK_BYTES, range(1))
         all_keys = keys(0, BLOCKS)
         random = np.random.default_rng(SEED)
-        probe = RawProbe(peer.address)
+        probe = native.RawProbe(peer.address)
 
         def ours() -> list[int]:
             times: list[int] = []

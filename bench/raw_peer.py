@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from holdfast_native import RawPeer
+from bench import native
 
 SEED = 2026
 
@@ -38,7 +38,7 @@ def raw_peer(set_bytes: int) -> Iterator[PeerProcess]:
 
 def main() -> None:
     """Listens, prints the address, serves until it is killed."""
-    peer = RawPeer(int(sys.argv[1]), SEED)
+    peer = native.RawPeer(int(sys.argv[1]), SEED)
     print(peer.address, flush=True)
     peer.serve()
 

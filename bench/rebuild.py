@@ -9,13 +9,13 @@ from typing import Any
 import numpy as np
 
 import holdfast
+from bench import native
 from bench.batches import BATCH_BYTES, BLOCK_BYTES, IN_FLIGHT, all_hit, fastest_stream, places
 from bench.bed import BATCH, SET_BYTES, bed, keys, load_set
 from bench.figure import Bound, Figure
 from bench.pairs import Sample, alternate
 from bench.raw_peer import SEED, raw_peer
 from holdfast.local_cluster.daemon_process import DaemonProcess
-from holdfast_native import RawProbe
 
 DATA, PARITY = 4, 2
 SET = SET_BYTES
@@ -43,7 +43,7 @@ def measure(pairs: int, sample_bytes: int, latencies: int) -> list[Figure]:
         beside = _beside(_Reader(space, blocks), victim, pairs, latencies)
         config = victim.config_path.read_text()
         victim.config_path.write_text(config + UNBOUNDED)
-        probe, memory = RawProbe(peer.address), np.zeros(BATCH_BYTES, np.uint8).data
+        probe, memory = native.RawProbe(peer.address), np.zeros(BATCH_BYTES, np.uint8).data
         raw = fastest_stream(probe.receive, memory, sample_bytes)
 
         def ours() -> Sample:

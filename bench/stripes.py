@@ -12,6 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 import holdfast
+from bench import native
 from bench.batches import (
     BATCH_BYTES,
     BLOCK_BYTES,
@@ -26,7 +27,6 @@ from bench.bed import BATCH, SET_BYTES, Bed, bed, keys, load_set, source
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
 from bench.raw_peer import SEED, PeerProcess, raw_peer
-from holdfast_native import RawProbe
 
 DATA, PARITY = 4, 2
 DATA_NODES = DATA + PARITY
@@ -103,7 +103,7 @@ class _Reader:
 def _get_pairs(
     here: Bed, reader: _Reader, peer: PeerProcess, pairs: int, sample_bytes: int
 ) -> Figure:
-    probe = RawProbe(peer.address)
+    probe = native.RawProbe(peer.address)
     memory = reader.memory.data
     raw = fastest_stream(probe.receive, memory, sample_bytes)
 
@@ -132,7 +132,7 @@ def _put_pairs(here: Bed, peer: PeerProcess, pairs: int, sample_bytes: int) -> F
     def ours() -> Sample:
         return pipelined(start, sample_bytes, here.node_pids, all_stored)
 
-    probe = RawProbe(peer.address)
+    probe = native.RawProbe(peer.address)
     raw = fastest_stream(probe.send, memory.data, sample_bytes)
 
     def limit() -> Sample:

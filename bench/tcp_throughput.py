@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 import holdfast
+from bench import native
 from bench.batches import (
     BATCH_BYTES,
     BLOCK_BYTES,
@@ -20,7 +21,6 @@ from bench.cpu import cpu_seconds
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
 from bench.raw_peer import SEED, PeerProcess, raw_peer
-from holdfast_native import RawProbe
 
 
 def measure(pairs: int, sample_bytes: int) -> list[Figure]:
@@ -63,7 +63,7 @@ def _get_pairs(
     def ours() -> Sample:
         return pipelined(start, sample_bytes, here.node_pids, all_hit)
 
-    probe = RawProbe(peer.address)
+    probe = native.RawProbe(peer.address)
     raw = fastest_stream(probe.receive, destination.data, sample_bytes)
 
     def limit() -> Sample:
@@ -90,7 +90,7 @@ def _put_pairs(here: Bed, peer: PeerProcess, pairs: int, sample_bytes: int) -> P
     def ours() -> Sample:
         return pipelined(start, sample_bytes, here.node_pids, all_stored)
 
-    probe = RawProbe(peer.address)
+    probe = native.RawProbe(peer.address)
     raw = fastest_stream(probe.send, memory.data, sample_bytes)
 
     def limit() -> Sample:

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 
 import numpy as np
 
+from bench import native
 from bench.batches import fastest_stream
 from bench.bed import MIB
 from bench.raw_peer import raw_peer
-from holdfast_native import RawProbe
 
 _SET_BYTES = 512 * MIB
 _SAMPLE_BYTES = 512 * MIB
@@ -22,7 +22,7 @@ class Wire:
     def __init__(self, address: str) -> None:
         """address: of the peer process."""
         memory = np.empty(64 * MIB, np.uint8)
-        self._seconds = fastest_stream(RawProbe(address).receive, memory.data, _SAMPLE_BYTES)
+        self._seconds = fastest_stream(native.RawProbe(address).receive, memory.data, _SAMPLE_BYTES)
 
     @classmethod
     @contextmanager

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from statistics import mean
 
 import holdfast
-import holdfast_native
+from bench import native
 from bench.agent_sessions import agent_requests
 from bench.bed import MIB
 from bench.figure import Bound, Figure
@@ -63,7 +63,7 @@ def measure() -> list[Figure]:
 def lru_hits(prompts: Prompts, room_blocks: int) -> int:
     """Returns the hits of one exact LRU cache."""
     blocks = array("Q", (block for prompt in prompts for block in prompt))
-    return holdfast_native.Trace(blocks, array("Q", map(len, prompts))).lru_hits(room_blocks)
+    return native.Trace(blocks, array("Q", map(len, prompts))).lru_hits(room_blocks)
 
 
 def replay(prompts: Prompts, chunk_bytes: int, *, has_flash: bool) -> Replayed:

@@ -13,7 +13,7 @@ from statistics import median
 
 from matplotlib.figure import Figure as Picture
 
-import holdfast_native
+from bench import native
 from bench.figure import Bound, Figure
 
 # Block lists of Mooncake's published conversation trace, whole; `TRACE=path` takes another.
@@ -58,7 +58,7 @@ def hit_rates(requests: list[list[int]], percent: float) -> HitRates:
     """Replays the requests at `percent` of their distinct blocks."""
     blocks = array("Q", (block for request in requests for block in request))
     lengths = array("Q", (len(request) for request in requests))
-    trace = holdfast_native.Trace(blocks, lengths)
+    trace = native.Trace(blocks, lengths)
     capacity = round(len(set(blocks)) * percent / 100)
     references = trace.references
     return HitRates(

@@ -1,6 +1,6 @@
 """Usable prefixes on four nodes, through every limit that drops blocks, against an exact LRU.
 
-The replay is the example `usable_hits` of the crate `tiers`. It runs the nodes' real stores on
+The replay is the example `usable_hits` in bench/native. It runs the nodes' real stores on
 simulated disks and in simulated time, so that a disk can be exactly as slow as a case says.
 """
 
@@ -18,7 +18,7 @@ def measure() -> list[Figure]:
     with tempfile.NamedTemporaryFile("w", dir=ROOT / "build") as trace:
         trace.writelines(" ".join(map(str, request)) + "\n" for request in read_requests(BLOCKS))
         trace.flush()
-        lines = run_example("tiers", "usable_hits", trace.name).splitlines()
+        lines = run_example("usable_hits", trace.name).splitlines()
     ratios = {name: int(hits) / int(lru_hits) for name, hits, lru_hits in map(str.split, lines)}
     beside = {name.replace("_", " "): f"{ratio:.3f}" for name, ratio in ratios.items()}
     return [Figure("usable_hits_vs_lru", "", [min(ratios.values())], Bound(0.9, 1.0), beside)]

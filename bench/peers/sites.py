@@ -13,10 +13,10 @@ from threading import Thread
 import numpy as np
 
 import holdfast
+from bench import native
 from bench.bed import MIB
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
-from holdfast_native import raw_fill
 from tests.support.sites.group import SiteGroup
 from tests.support.sites.proxy import DelayingProxy
 
@@ -44,7 +44,7 @@ class Bed:
         self._sharing = home.sharing("files")
         self._volume = home.volume("files", create=True)
         self._memory = np.zeros(NBYTES, np.uint8)
-        raw_fill(self._memory.data, 1)
+        native.raw_fill(self._memory.data, 1)
         self._probes = self._memory[::_PROBE_BYTES].copy()
         self._volume.put("file", self._memory)
         for site in ("near", "far"):

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import functools
+
 import numpy as np
 from numpy.typing import NDArray
 
-from holdfast_native import raw_fill
-
 KEY_BYTES = 16
+_ODD_FACTOR = 0x9E37_79B9_7F4A_7C15
+"""Multiplying by it spreads a number over 64 bits, and keeps different numbers apart."""
 
 
 def keys_of(blocks: tuple[int, ...]) -> NDArray[np.uint8]:
@@ -17,11 +19,17 @@ def keys_of(blocks: tuple[int, ...]) -> NDArray[np.uint8]:
 
 
 def write_contents(block: int, memory: NDArray[np.uint8]) -> None:
-    """Fills `memory`, uint8[block_bytes], with the bytes of `block`."""
-    raw_fill(memory.data, block + 1)
+    """Fills `memory`, uint8[block_bytes], with bytes of which every word differs by block."""
+    words = memory.view(np.uint64)
+    np.bitwise_xor(_noise(len(words)), np.uint64(block * _ODD_FACTOR % 2**64), out=words)
 
 
 def is_right(block: int, memory: NDArray[np.uint8], scratch: NDArray[np.uint8]) -> bool:
     """Whether `memory` holds exactly the bytes of `block`; `scratch` is as large, overwritten."""
-    raw_fill(scratch.data, block + 1)
+    write_contents(block, scratch)
     return bool(np.array_equal(memory, scratch))
+
+
+@functools.cache
+def _noise(words: int) -> NDArray[np.uint64]:
+    return np.random.default_rng(0).integers(2**64, size=words, dtype=np.uint64)

@@ -1,6 +1,6 @@
 """The code that clients, metadata nodes and data nodes share.
 
-Values and errors are exported here. The modules `keys`, `placement`, `secret` and `tickets` are
+Values and errors are exported here. The modules `placement`, `secret` and `tickets` are
 exported whole, because their functions' short names need the module's name in front.
 """
 
@@ -23,7 +23,7 @@ _EXPORTS = {
 """The names to import lazily, by module. The imports below repeat them for type checkers."""
 
 if TYPE_CHECKING:
-    from holdfast_kvstore import errors, keys, placement
+    from holdfast_kvstore import errors, placement
     from holdfast_kvstore.cluster.cluster_map import HOLE, Capacity, ClusterMap, Node, NodeState
     from holdfast_kvstore.cluster.map_codec import decode_map, encode_map
     from holdfast_kvstore.cluster.redundancy import Redundancy
@@ -91,7 +91,6 @@ __all__ = [
     "decode_map",
     "encode_map",
     "errors",
-    "keys",
     "load_secret",
     "placement",
     "secret",

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import InvalidArgument, keys
+from holdfast_kvstore import InvalidArgument
+from tests.support.kvstore import keys
 from tests.support.kvstore.golden_file import golden
 
 CLUSTER = bytes(range(16))

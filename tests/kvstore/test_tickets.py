@@ -15,9 +15,9 @@ from holdfast_kvstore.security.tickets import (
     key_id,
     mint,
     public_key_bytes,
-    verify,
 )
 from tests.support.kvstore.golden_file import golden
+from tests.support.kvstore.tickets import verify
 
 CLUSTER = bytes(range(16))
 PRIVATE = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))

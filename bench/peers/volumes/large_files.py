@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 import holdfast
+from bench import native
 from bench.bed import MIB, keys
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
-from holdfast_native import raw_fill
 
 BLOCKS = 1024
 NBYTES = BLOCKS * MIB
@@ -53,7 +53,7 @@ class Bed:
         )
         self._region = self._space.allocate(NBYTES)
         self._memory = np.frombuffer(self._region.memory, np.uint8)
-        raw_fill(self._memory.data, 1)
+        native.raw_fill(self._memory.data, 1)
         self._probes = self._memory[:: MIB // 16].copy()
         self._first_key = 0
 

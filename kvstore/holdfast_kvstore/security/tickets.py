@@ -4,21 +4,19 @@ Layout, little endian, 140 bytes: magic "HFT1"; u8 kind; u8 version; u16 zero; u
 of cluster id; u32 tenant; u32 space; u32 block_bytes; u32 ttl_s; u8 priority; u8 copies; u8
 durable; u8 rights; u64 node; u64 issued_at_s; u64 expires_at_s; then the 64-byte Ed25519 signature
 (RFC 8032) of all before it. The native crate `wire` is the data node's verifier. Both
-implementations are tested against tests/golden/tickets.json.
+sides are tested against tests/golden/tickets.json.
 """
 
 from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum, IntFlag
 
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from holdfast_kvstore.errors import InvalidArgument, Unauthenticated, VersionSkew
+from holdfast_kvstore.errors import InvalidArgument
 
 _VERSION_OFFSET = 5
 _CONTENT = struct.Struct("<4sBBHQ16sIIIIBBBBQQQ")
@@ -134,66 +132,6 @@ def mint(private_key: Ed25519PrivateKey, ticket: Ticket) -> bytes:
     except struct.error as error:
         raise InvalidArgument(f"a number of the ticket does not fit its field: {error}") from error
     return content + private_key.sign(content)
-
-
-def verify(public_keys: Mapping[int, bytes], data: bytes, now_s: int, cluster_id: bytes) -> Ticket:
-    """Returns the ticket in `data`, after checking form, signer, signature, cluster and expiry.
-
-    `public_keys` maps `key_id` to 32-byte public keys. Raises Unauthenticated that says which check
-    failed, and VersionSkew for a ticket of a version that this build does not know.
-    """
-    if len(data) != TICKET_BYTES or data[:4] != _MAGIC:
-        raise Unauthenticated(
-            f"not a ticket: {len(data)} bytes starting with {data[:4].hex()}, expected "
-            f"{TICKET_BYTES} bytes starting with {_MAGIC.hex()}"
-        )
-    content, signature = data[: _CONTENT.size], data[_CONTENT.size :]
-    (_, kind, version, _, signer, cluster, *numbers) = _CONTENT.unpack(content)
-    if not _VERSION_CACHE <= version <= _VERSION_RIGHTS:
-        raise VersionSkew("ticket", f"{_VERSION_CACHE} to {_VERSION_RIGHTS}", str(version))
-    if kind not in set(TicketKind):
-        raise Unauthenticated(f"ticket has the unknown kind {kind}")
-    _check_signature(public_keys, signer, content, signature)
-    if cluster != cluster_id:
-        raise Unauthenticated(
-            f"ticket is for cluster {cluster.hex()}, this node belongs to {cluster_id.hex()}"
-        )
-    tenant, space, block_bytes, ttl_s, priority, copies, durable, rights, node, *times = numbers
-    issued_at_s, expires_at_s = times
-    if now_s >= expires_at_s:
-        raise Unauthenticated(
-            f"ticket expired {now_s - expires_at_s} s ago: ask the metadata leader for a new one"
-        )
-    return Ticket(
-        kind=TicketKind(kind),
-        cluster_id=cluster,
-        issued_at_s=issued_at_s,
-        expires_at_s=expires_at_s,
-        tenant=tenant,
-        space=space,
-        block_bytes=block_bytes,
-        ttl_s=ttl_s,
-        priority=priority,
-        copies=copies,
-        node=node,
-        durable=version >= _VERSION_DURABLE and durable == 1,
-        rights=Rights.ALL & rights if version == _VERSION_RIGHTS else Rights.ALL,
-        needs_write_keys=version == _VERSION_RIGHTS and bool(rights & _NEEDS_WRITE_KEYS),
-    )
-
-
-def _check_signature(
-    public_keys: Mapping[int, bytes], signer: int, content: bytes, signature: bytes
-) -> None:
-    public_key = public_keys.get(signer)
-    if public_key is None:
-        raise Unauthenticated(
-            f"ticket is signed with key {signer:#018x}, which this cluster does not list"
-        )
-    try:
-        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, content)
-    except (InvalidSignature, ValueError) as error:
-        raise Unauthenticated("ticket's signature does not match its content") from error
 
 
 def is_restricted(data: bytes) -> bool:

@@ -1,13 +1,11 @@
 //! The PyO3 bindings. Each function converts its arguments, releases the GIL and calls one crate.
 use pyo3::prelude::*;
 
-mod baseline;
 mod buffers;
 mod census;
 mod cipher;
 mod client;
 mod durable_survey;
-mod engine;
 mod errors;
 mod fuse;
 mod keys;
@@ -36,8 +34,6 @@ mod _native {
     use pyo3::prelude::*;
 
     #[pymodule_export]
-    use crate::baseline::{RawPeer, RawProbe, raw_copy, raw_fill};
-    #[pymodule_export]
     use crate::census::Census;
     #[pymodule_export]
     use crate::cipher::EncryptionKey;
@@ -45,8 +41,6 @@ mod _native {
     use crate::client::Client;
     #[pymodule_export]
     use crate::durable_survey::DurableSurvey;
-    #[pymodule_export]
-    use crate::engine::{Engine, Trace};
     #[pymodule_export]
     use crate::errors::{
         ClientError, ClosedError, ConfigurationChangeError, ConfigurationChangePendingError,

@@ -6,13 +6,14 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 import holdfast
-from holdfast_kvstore.security.tickets import key_id, public_key_bytes, verify
+from holdfast_kvstore.security.tickets import key_id, public_key_bytes
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import sites_pb2 as pb
+from tests.support.kvstore.tickets import verify
 from tests.support.volumes.in_process import InProcess
 
 SLICE = pb.SliceInfo(id=b"s" * 16, size_class=0, chunks=2)

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
-from holdfast_kvstore import HOLE, Node, NodeState, keys, placement
+from holdfast_kvstore import HOLE, Node, NodeState, placement
 from holdfast_kvstore.cluster.cluster_map import Int32Array
+from tests.support.kvstore import keys
 from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 from tests.support.kvstore.least_movement import least_total_movement
 from tests.support.kvstore.placement_changes import is_roomy, least_movement, node_like

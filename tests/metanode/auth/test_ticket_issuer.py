@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from holdfast_kvstore.security.tickets import key_id, public_key_bytes, verify
+from holdfast_kvstore.security.tickets import key_id, public_key_bytes
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S, TicketIssuer
 from holdfast_proto import command_pb2 as records
+from tests.support.kvstore.tickets import verify
 from tests.support.metanode.rig import START_MS
 
 CLUSTER = b"0123456789abcdef"

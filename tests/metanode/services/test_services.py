@@ -27,9 +27,10 @@ from holdfast_kvstore.errors import (
     WrongCluster,
 )
 from holdfast_kvstore.security.secret import Secret, body_digest, sign
-from holdfast_kvstore.security.tickets import TicketKind, key_id, verify
+from holdfast_kvstore.security.tickets import TicketKind, key_id
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminStub
+from tests.support.kvstore.tickets import verify
 from tests.support.metanode.member_processes import Members, wait_until
 from tests.support.metanode.metadata_client import MetadataClient, error_of
 

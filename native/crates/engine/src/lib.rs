@@ -8,16 +8,13 @@
 mod arena;
 mod below;
 mod config;
-pub mod conformance;
 mod engine;
 mod error;
 mod eviction;
 mod extent;
 mod handles;
-pub mod measure;
 mod record;
 mod records;
-pub mod reference;
 mod state;
 mod store;
 mod types;

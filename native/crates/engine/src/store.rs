@@ -36,7 +36,7 @@ pub enum Reservation<S = crate::WriteSlot> {
 
 /// The interface of a block store, which the memory engine and the flash stores implement.
 ///
-/// Every implementation passes [`crate::conformance`].
+/// Every implementation passes the conformance suite of the crate `holdfast-testing`.
 pub trait ChunkStore: Send + Sync {
     /// A block held for reading.
     type Block: StoredBlock;

@@ -17,7 +17,6 @@ mod heap_block;
 mod index;
 pub mod layout;
 mod log;
-pub mod measure;
 mod page_memory;
 mod random;
 mod record_calls;

@@ -16,9 +16,9 @@ use crate::support::{
 use holdfast_client::{Client, ClusterMap, Keys, NodeEntry, OperationKind, Request, SpaceOwners};
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_erasure::Scheme;
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{FlashConfig, FlashStore};
 use holdfast_node::{Clock, Identity, Node, NodeConfig};
+use holdfast_testing::CrashImage;
 use holdfast_tiers::TieredStore;
 use holdfast_wire::{KeyStatus, SpaceKey, Stamp, Ticket, TicketKind};
 

@@ -15,7 +15,7 @@ fn spec(tenant: u32, block_bytes: u32) -> SpaceSpec {
 
 fn keys(count: u32) -> Vec<PutKey> {
     let key = |position| PutKey {
-        id: crate::measure::request_id(u64::from(position)),
+        id: holdfast_testing::request_id(u64::from(position)),
         position,
     };
     (0..count).map(key).collect()

@@ -1,6 +1,7 @@
 //! The engine passes the suite of every chunk store.
 
-use holdfast_engine::{Engine, EngineConfig, conformance};
+use holdfast_engine::{Engine, EngineConfig};
+use holdfast_testing::conformance;
 
 #[test]
 fn the_engine_is_a_chunk_store() {

@@ -1,8 +1,8 @@
 //! Which blocks go when room is short.
 
 use crate::support::{count, engine, exists, id, put, put_prefix, space};
-use holdfast_engine::measure::{REPLAY_BLOCK_BYTES, replay_engine};
-use holdfast_engine::reference::{belady_hits, lru_hits, s3fifo_hits};
+use holdfast_bench::engine::{REPLAY_BLOCK_BYTES, replay_engine};
+use holdfast_bench::reference::{belady_hits, lru_hits, s3fifo_hits};
 use holdfast_engine::{Engine, EvictionConfig, PutKey, SpaceSpec};
 
 /// An engine of 1,024 slots of 4 KiB.

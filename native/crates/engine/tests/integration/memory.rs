@@ -1,6 +1,6 @@
 //! Memory beside the payload stays within its budget.
 
-use holdfast_engine::measure::{fill_engine, lookup_engine};
+use holdfast_bench::engine::{fill_engine, lookup_engine};
 use holdfast_engine::{Engine, EngineConfig, SpaceSpec};
 
 const BLOCKS: u64 = 1_000_000;

@@ -1,7 +1,6 @@
 //! The interface to the device, which takes many operations at a time and returns their
 //! completions.
 
-mod crash;
 mod file;
 mod threads;
 mod uring;
@@ -12,7 +11,6 @@ use std::ptr::NonNull;
 use std::task::Waker;
 use std::time::Duration;
 
-pub use crash::{CrashDisk, CrashImage, Faults};
 pub use file::{DiskFile, open_file};
 pub use threads::ThreadDisk;
 pub use uring::UringDisk;

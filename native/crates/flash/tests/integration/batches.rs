@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use crate::support::{block, config, id, spec};
 use holdfast_engine::{PutKey, SpaceSpec};
-use holdfast_flash::disk::{Action, Completion, CrashDisk, CrashImage, Disk, Operation, Span};
+use holdfast_flash::disk::{Action, Completion, Disk, Operation, Span};
 use holdfast_flash::{Append, AppendDone, Appended, Durability, FlashStore};
+use holdfast_testing::{CrashDisk, CrashImage};
 
 /// A disk that notes its longest write.
 struct Measured {

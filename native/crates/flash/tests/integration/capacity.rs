@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use crate::support::{Stepped, block, id, spec};
 use holdfast_engine::{PutKey, SpaceSpec};
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::layout::Geometry;
 use holdfast_flash::{
     Append, AppendDone, AppendFailure, AppendRefused, Appended, Durability, FlashConfig,
     RecordChange,
 };
+use holdfast_testing::CrashImage;
 use holdfast_wire::{Record, RecordKey, Stamp};
 
 const DURABLE: Durability = Durability::Durable;

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::support::Folder;
-use holdfast_engine::conformance;
-use holdfast_flash::disk::{CrashImage, Disk, ThreadDisk, UringDisk};
+use holdfast_flash::disk::{Disk, ThreadDisk, UringDisk};
 use holdfast_flash::{BlockingStore, Durability, FlashConfig, FlashStore};
+use holdfast_testing::CrashImage;
+use holdfast_testing::conformance;
 
 const DISK_BYTES: u64 = 64 << 20;
 

@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use holdfast_flash::disk::{
-    Action, Completion, CrashDisk, CrashImage, Disk, Operation, Span, ThreadDisk, UringDisk,
-};
+use holdfast_flash::disk::{Action, Completion, Disk, Operation, Span, ThreadDisk, UringDisk};
 use holdfast_flash::layout::PAGE_BYTES;
 use holdfast_flash::{FlashConfig, FlashError, FlashStore, PageMemory};
+use holdfast_testing::{CrashDisk, CrashImage};
 
 const DISK_BYTES: u64 = 8 << 20;
 const LIMIT: Duration = Duration::from_secs(120);

@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use holdfast_engine::SpaceSpec;
-use holdfast_flash::disk::{Action, CrashImage, Disk, Operation, Span};
+use holdfast_flash::disk::{Action, Disk, Operation, Span};
 use holdfast_flash::{
     AppendFailure, Durability, FlashConfig, FlashError, Key, PageMemory, ReadFailure,
 };
+use holdfast_testing::CrashImage;
 
 use crate::support::{BLOCK_BYTES, Stepped, config, spec};
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use crate::support::{BLOCK_BYTES, Stepped, config, spec};
 use holdfast_engine::SpaceSpec;
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{
     AppendRefused, Appended, Durability, FlashConfig, FlashError, ReadDone, ReadFailure, ReadInto,
 };
 use holdfast_flash::{PageMemory, ReadBuffer};
+use holdfast_testing::CrashImage;
 
 const CACHE: Durability = Durability::Cache;
 const DURABLE: Durability = Durability::Durable;

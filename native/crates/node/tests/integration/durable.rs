@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use holdfast_engine::{Engine, EngineConfig};
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{FlashConfig, FlashStore};
+use holdfast_testing::CrashImage;
 use holdfast_tiers::TieredStore;
 use holdfast_wire::{
     AnswerStatus, BlockId, KeyStatus, Kind, PutDone, TicketKind, TransportKind, Verdict,

@@ -1,6 +1,6 @@
 //! A disk that hangs costs what lies on it alone: blocks in memory are served on.
 
-use holdfast_flash::disk::CrashImage;
+use holdfast_testing::CrashImage;
 use holdfast_wire::limits::DEADLINE_MS_MAX;
 use holdfast_wire::{BlockId, KeyStatus, Kind, TransportKind};
 

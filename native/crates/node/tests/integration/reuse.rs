@@ -10,7 +10,7 @@ use crate::support::rig::{Rig, SPACE, TENANT};
 const BYTES: u32 = 4096;
 
 fn id(number: u64) -> BlockId {
-    holdfast_engine::measure::request_id(number)
+    holdfast_testing::request_id(number)
 }
 
 fn open(rig: &Rig) -> Caller {

@@ -2,11 +2,10 @@
 //! suite of every chunk store.
 
 use crate::support::{eventually, flash_config, memory};
-use holdfast_engine::{
-    BlockId, ChunkStore, Millis, PinnedBlock, PutKey, Reservation, SpaceSpec, conformance,
-};
+use holdfast_engine::{BlockId, ChunkStore, Millis, PinnedBlock, PutKey, Reservation, SpaceSpec};
 use holdfast_flash::FlashStore;
-use holdfast_flash::disk::CrashImage;
+use holdfast_testing::CrashImage;
+use holdfast_testing::conformance;
 use holdfast_tiers::{ReservedBlock, TieredStore};
 
 const DISK_BYTES: u64 = 64 << 20;

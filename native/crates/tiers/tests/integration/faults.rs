@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::support::{Bed, WAIT_MAX, eventually, flash_config, memory, spec};
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{FlashConfig, FlashStore};
+use holdfast_testing::CrashImage;
 use holdfast_tiers::{Fetched, TieredStore};
 
 /// A store whose disk counts as silent after a moment.

@@ -2,7 +2,7 @@
 
 use crate::support::{Bed, SPACE, WAIT_MAX, id, ids, is_whole, spec};
 use holdfast_engine::{PinnedBlock, SpaceSpec};
-use holdfast_flash::disk::CrashImage;
+use holdfast_testing::CrashImage;
 use holdfast_tiers::Fetched;
 
 /// A store with an arena of one extent of 1 MiB, these blocks on flash, and a block of another size

@@ -2,8 +2,8 @@
 
 use crate::support::{AHEAD_MS, BLOCK_BYTES, Bed, eventually, flash_config, ids, memory, spec};
 use holdfast_engine::SpaceSpec;
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{AdmissionConfig, FlashConfig, FlashStore};
+use holdfast_testing::CrashImage;
 use holdfast_tiers::{OldestFirst, TieredStore};
 
 fn prompt(number: u64) -> Vec<u64> {

@@ -3,7 +3,7 @@
 
 use crate::support::{Bed, SPACE, WAIT_MAX, eventually, id, ids, memory, spec};
 use holdfast_engine::SpaceSpec;
-use holdfast_flash::disk::CrashImage;
+use holdfast_testing::CrashImage;
 use holdfast_tiers::{Fetched, TieredStore};
 
 #[test]

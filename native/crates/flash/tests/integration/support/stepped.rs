@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use holdfast_checksum::crc32c;
 use holdfast_engine::{BlockId, PutKey, SpaceSpec};
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{
     Append, AppendDone, AppendFailure, Appended, Durability, FlashConfig, FlashError, FlashStore,
     Flow, HeapBlock, Location, Log, OpenReport, PageMemory, ReadDone, ReadFailure, ReadInto,
 };
+use holdfast_testing::CrashImage;
 
 /// Size of the blocks, bytes: no whole number of pages.
 pub const BLOCK_BYTES: u32 = 40_000;

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use holdfast_flash::disk::CrashImage;
 use holdfast_node::{SurveyRequest, Surveyed};
+use holdfast_testing::CrashImage;
 use holdfast_wire::{KeyStatus, Record};
 
 use super::{BYTES_MAX, DATA, DEADLINE_MS, Owners, READER, SHARDS, chunks};

@@ -9,8 +9,8 @@ use holdfast_checksum::crc32c;
 use holdfast_engine::{
     BlockId, Engine, EngineConfig, Millis, PinnedBlock, PutKey, Reservation, SpaceSpec,
 };
-use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{FlashConfig, FlashStore, OpenReport};
+use holdfast_testing::CrashImage;
 use holdfast_tiers::{Cold, FetchDone, Fetched, TieredStore};
 
 /// How long a test waits for anything before it fails.

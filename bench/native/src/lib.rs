@@ -1,0 +1,6 @@
+//! What the benchmarks measure below Python: the machine's limits, and the stores without a network.
+
+pub mod baseline;
+pub mod engine;
+pub mod flash;
+pub mod reference;
