@@ -8,12 +8,15 @@ use holdfast_transport::TlsClient;
 use holdfast_wire::limits::{DEADLINE_MS_MAX, KEYS_PER_REQUEST_MAX};
 use holdfast_wire::{SpaceKey, TICKET_BYTES};
 
-use crate::ops::durable::{DurableCall, digests};
+use crate::ops::durable::call::DurableCall;
+use crate::ops::durable::digests;
 use crate::ops::handle::Operation;
-use crate::ops::operation::{Call, OperationKind};
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::Call;
 use crate::runtime::driver::Shared;
 use crate::runtime::state::State;
-use crate::stripe::{Buffers, stripe_bytes};
+use crate::stripe::buffers::Buffers;
+use crate::stripe::stripe_bytes;
 use crate::{ClientConfig, ClientError, ClusterMap, Keys, Segments, SegmentsError, SpaceOwners};
 
 /// The maximum number of keys in one call.

@@ -21,6 +21,7 @@ mod config;
 mod connection;
 mod error;
 mod memory;
+mod numbered;
 mod ops;
 mod rdma;
 mod runtime;
@@ -36,10 +37,7 @@ pub use memory::region::{Deregister, Region};
 pub use memory::segments::{Plane, Segments};
 pub use ops::handle::Operation;
 pub use ops::keys::Keys;
-pub use ops::operation::{OperationKind, OperationResult};
-pub use rdma::{RdmaCommand, Route};
+pub use ops::kind::OperationKind;
+pub use ops::operation::OperationResult;
+pub use rdma::command::{RdmaCommand, Route};
 pub use stats::NodeStats;
-
-/// A hash map with a fast hash function, for lookups that happen several times per key of a call.
-/// The fast hash is safe because no other process can choose the map's keys.
-pub(crate) type Numbered<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

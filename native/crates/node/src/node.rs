@@ -12,7 +12,7 @@ use holdfast_wire::{BlockId, TicketVerifier, bitmap_get};
 use mio::Poll;
 use parking_lot::Mutex;
 
-use crate::durable::RepairState;
+use crate::durable::repair::RepairState;
 use crate::repair::rebuild::Rebuild;
 use crate::server::inbox::Inbox;
 use crate::server::reactor::Reactor;

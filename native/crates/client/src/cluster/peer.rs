@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use holdfast_wire::TransportKind;
 
 use crate::runtime::random::Random;
-use crate::stripe::LatencyTracker;
+use crate::stripe::latency::LatencyTracker;
 use crate::{ClientConfig, NearSubnets, NodeEntry, TransportChoice};
 
 /// Whether a node may get requests, judging by this client's attempts to reach it.

@@ -14,7 +14,7 @@ use holdfast_sync::{Condvar, Mutex, MutexGuard};
 use holdfast_transport::host_and_port;
 
 use crate::NodeEntry;
-use crate::runtime::driver::block_signals;
+use crate::runtime::signals::block_signals;
 
 /// The maximum number of concurrent lookups. Each blocks a thread for as long as DNS hangs.
 const THREADS_MAX: usize = 4;

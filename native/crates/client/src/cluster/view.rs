@@ -6,8 +6,9 @@ use holdfast_erasure::Scheme;
 use holdfast_quorum::Rules;
 use holdfast_wire::{SpaceKey, TICKET_BYTES, Ticket};
 
-use crate::connection::Credential;
-use crate::{ClientError, ClusterMap, Numbered, SpaceOwners};
+use crate::cluster::credential::Credential;
+use crate::numbered::Numbered;
+use crate::{ClientError, ClusterMap, SpaceOwners};
 
 /// An open space.
 pub(crate) struct Space {

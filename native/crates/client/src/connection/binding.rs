@@ -2,7 +2,8 @@
 
 use holdfast_wire::{BindRequest, Kind, TICKET_BYTES};
 
-use super::{Connection, ConnectionContext, Credential};
+use super::{Connection, ConnectionContext};
+use crate::cluster::credential::Credential;
 use crate::ops::request::{Request, RequestKind};
 
 impl Connection {

@@ -8,7 +8,8 @@ mod abandon;
 mod admission;
 mod backoff;
 mod binding;
-mod failure;
+pub(crate) mod failure;
+pub(crate) mod interrupted;
 mod offers;
 mod payload;
 pub(crate) mod pool;
@@ -29,7 +30,7 @@ use holdfast_qos::DrainMeter;
 use holdfast_transport::{LowWater, Mapping, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{
-    Endpoint, FEATURE_FLASH, FEATURE_RETENTIONS, FEATURE_STAMPS, Header, Hello, Kind, TICKET_BYTES,
+    Endpoint, FEATURE_FLASH, FEATURE_RETENTIONS, FEATURE_STAMPS, Header, Hello, Kind,
     TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
 };
 
@@ -41,32 +42,17 @@ use receiver::{Receiver, Step};
 pub(crate) use sender::Flushed;
 use sender::Sender;
 
-use crate::Numbered;
 use crate::Region;
+use crate::cluster::credential::Credential;
 use crate::memory::views::Views;
+use crate::numbered::Numbered;
 use crate::ops::request::{Outcome, PutStage, Request, RequestKind};
-use crate::stripe::BufferPool;
+use crate::stripe::buffer_pool::BufferPool;
 
-/// The bytes that are transferred and checksummed in one step, chosen to fit the L2 cache.
-pub(crate) const PIECE_BYTES: usize = 256 << 10;
 /// How long after a request's deadline the connection is still polled for its response.
 const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// The request slots that a connection reserves for control requests (bind, offer and report).
 const RESERVED_REQUESTS: usize = 8;
-
-/// A ticket and the number of times that it has been renewed.
-#[derive(Clone)]
-pub(crate) struct Credential {
-    pub ticket: [u8; TICKET_BYTES],
-    pub generation: u64,
-}
-
-impl Credential {
-    pub(crate) fn replacing(previous: Option<&Self>, ticket: [u8; TICKET_BYTES]) -> Self {
-        let generation = previous.map_or(0, |it| it.generation + 1);
-        Self { ticket, generation }
-    }
-}
 
 /// The client state that a connection needs in order to send requests.
 pub(crate) struct ConnectionContext<'a> {

@@ -6,11 +6,14 @@ use holdfast_checksum::Crc32c;
 use holdfast_transport::{IoVector, Stream};
 use holdfast_wire::KeyStatus;
 
+use super::failure::ConnectionFailure;
 use super::receiver::{Step, received};
-use super::{ConnectionFailure, PIECE_BYTES};
 use crate::Segments;
 use crate::memory::segments::BlockCursor;
 use crate::ops::request::{Expected, Request};
+
+/// The bytes that are transferred and checksummed in one step, chosen to fit the L2 cache.
+pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 /// The maximum number of I/O vectors in one system call.
 const PIECES_MAX: usize = 512;

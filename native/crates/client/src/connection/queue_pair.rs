@@ -11,7 +11,7 @@ use holdfast_wire::{
 
 use super::{Connection, ConnectionContext, ConnectionEvent, ConnectionFailure, CopyBlock};
 use crate::ops::request::{Outcome, Request, RequestKind};
-use crate::stripe::Bounce;
+use crate::stripe::buffer_pool::Bounce;
 use crate::{Plane, Region, Route};
 
 /// The size of one block's entry in a `PutOffered` message, without its pieces. A get's is smaller.

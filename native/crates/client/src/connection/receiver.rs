@@ -7,7 +7,7 @@ use std::sync::Arc;
 use holdfast_transport::{Family, IoVector, Stream};
 use holdfast_wire::{AnswerStatus, GetAnswer, HEADER_BYTES, Header, Kind};
 
-use super::ConnectionFailure;
+use super::failure::ConnectionFailure;
 use super::payload::{PayloadReceive, line_up};
 use crate::Segments;
 use crate::memory::segments::BlockCursor;

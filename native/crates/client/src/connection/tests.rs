@@ -2,7 +2,9 @@ use std::time::Duration;
 
 use holdfast_transport::Stream;
 use holdfast_wire::limits::REQUESTS_IN_FLIGHT_MAX;
-use holdfast_wire::{AnswerStatus, BlockAnswer, GetAnswer, KeyStatus, PutDone, Refusal};
+use holdfast_wire::{
+    AnswerStatus, BlockAnswer, GetAnswer, KeyStatus, PutDone, Refusal, TICKET_BYTES,
+};
 
 use super::*;
 use crate::runtime::random::Random;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use holdfast_transport::{Mapping, RegionKind, classify_region};
 use holdfast_wire::ViewAnnounce;
 
-use crate::connection::ConnectionFailure;
+use crate::connection::failure::ConnectionFailure;
 
 /// The maximum number of shared memory views that one connection may have mapped.
 const VIEWS_MAX: usize = 1 << 16;

@@ -1,8 +1,10 @@
 //! Operations: batched calls, the requests that they send, and the statuses of their keys.
 
+pub(crate) mod batches;
 pub(crate) mod durable;
 pub(crate) mod handle;
 pub(crate) mod keys;
+pub(crate) mod kind;
 pub(crate) mod merge;
 pub(crate) mod operation;
 pub(crate) mod outcomes;

@@ -11,57 +11,13 @@ use holdfast_wire::{BlockId, KeyStatus, StatEntry, WriteKey};
 use crate::cluster::map::ClusterMap;
 use crate::cluster::view::Space;
 use crate::connection::CopyBlock;
-use crate::ops::durable::DurableCall;
+use crate::ops::durable::call::DurableCall;
+use crate::ops::kind::OperationKind;
 use crate::ops::merge::Seen;
-use crate::ops::request::{Request, RequestKind};
-use crate::stripe::{DecodeBatch, Stripes, stripe_bytes};
+use crate::ops::request::Request;
+use crate::stripe::decoding::DecodeBatch;
+use crate::stripe::{Stripes, stripe_bytes};
 use crate::{ClientError, Segments};
-
-/// What a call does with its keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OperationKind {
-    /// Check which keys are stored.
-    Exists,
-    /// Read blocks into segments.
-    Get,
-    /// Write blocks from segments.
-    Put,
-    /// Remove blocks.
-    Delete,
-    /// Protect blocks from eviction for a time.
-    Pin,
-    /// Fetch the metadata of blocks.
-    Stat,
-    /// List the space's retentions, or release one. It takes no keys, and has a status for each
-    /// node of the map.
-    Retentions,
-}
-
-impl OperationKind {
-    /// Whether all nodes that may hold a key are asked at once, instead of one at a time.
-    pub(crate) fn asks_all(self) -> bool {
-        !matches!(self, Self::Exists | Self::Get)
-    }
-
-    pub(crate) fn request(self) -> RequestKind {
-        match self {
-            Self::Exists => RequestKind::Exists,
-            Self::Get => RequestKind::Get,
-            Self::Put => RequestKind::Put,
-            Self::Delete => RequestKind::Delete,
-            Self::Pin => RequestKind::Pin,
-            Self::Stat => RequestKind::Stat,
-            Self::Retentions => RequestKind::Retentions,
-        }
-    }
-
-    fn served(self, status: KeyStatus) -> bool {
-        match self {
-            Self::Put => matches!(status, KeyStatus::Stored | KeyStatus::Present),
-            _ => status == KeyStatus::Hit,
-        }
-    }
-}
 
 /// The result of an operation that has ended.
 #[derive(Debug, Default)]

@@ -2,10 +2,12 @@
 
 use holdfast_wire::{KeyStatus, Stamp};
 
-use super::operation::{OperationKind, Running};
+use super::operation::Running;
 use super::request::Request;
-use super::routing::Target;
-use crate::connection::pool::{ConnectionPool, Interrupted};
+use crate::connection::interrupted::Interrupted;
+use crate::connection::pool::ConnectionPool;
+use crate::ops::batches::Target;
+use crate::ops::kind::OperationKind;
 
 impl Running {
     /// Records the results that a request has. Returns the keys that need another request.

@@ -10,8 +10,11 @@ use holdfast_wire::{
     Stamp, StatEntry,
 };
 
-use crate::stripe::Bounce;
+use crate::stripe::buffer_pool::Bounce;
 use crate::{Region, Segments};
+
+/// The largest payload of one request. It bounds how long other operations wait behind it.
+pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
 
 /// What a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use holdfast_wire::{FEATURE_FLASH, KeyStatus, Stamp, missed_by};
+use holdfast_wire::{FEATURE_FLASH, KeyStatus, missed_by};
 
-use super::operation::{OperationKind, Running};
+use super::operation::Running;
 use super::request::{Request, RequestKind};
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
+use crate::ops::batches::{Batches, Target};
+use crate::ops::kind::OperationKind;
+use crate::ops::request::REQUEST_BYTES_MAX;
 
-/// The largest payload of one request. It bounds how long other operations wait behind it.
-pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// The payload limit for a get of whole blocks from a node with flash. The node responds only after
 /// reading all blocks of a request, so several requests let disk and network overlap.
 const GET_BYTES_MAX: usize = 4 << 20;
@@ -23,58 +24,6 @@ const MISSED_HOLDERS_MAX: usize = 3;
 /// The deadline of the requests that name a holder after a delete has timed out.
 const NAMING_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The destination that all keys of one request share.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Target {
-    pub node: u64,
-    /// The slot whose chunks the request moves, if blocks are striped.
-    pub slot: Option<u8>,
-    /// For a durable space, the kind of request and the stamp of the attempt.
-    pub attempt: Option<(RequestKind, Stamp)>,
-    /// For a delete, the argument that names a holder which cannot be reached.
-    pub missed_by: Option<u32>,
-}
-
-impl Target {
-    pub(crate) fn new(node: u64, slot: Option<u8>) -> Self {
-        Self {
-            node,
-            slot,
-            attempt: None,
-            missed_by: None,
-        }
-    }
-}
-
-/// Keys grouped by their target, in order of first use.
-#[derive(Default)]
-pub(crate) struct Batches {
-    batches: Vec<(Target, Vec<u32>)>,
-    /// The batch that got the last key. The next key usually goes there too.
-    last: usize,
-    /// The initial capacity of each batch.
-    capacity: usize,
-}
-
-impl Batches {
-    #[inline]
-    pub(crate) fn push(&mut self, target: Target, key: u32) {
-        if self.batches.get(self.last).is_none_or(|it| it.0 != target) {
-            let known = self.batches.iter().position(|it| it.0 == target);
-            self.last = known.unwrap_or_else(|| {
-                self.batches
-                    .push((target, Vec::with_capacity(self.capacity)));
-                self.batches.len() - 1
-            });
-        }
-        self.batches[self.last].1.push(key);
-    }
-
-    pub(crate) fn into_vec(self) -> Vec<(Target, Vec<u32>)> {
-        self.batches
-    }
-}
-
 impl Running {
     /// Chooses the nodes for keys of replicated blocks. A key with no node left gets its final
     /// status.
@@ -84,10 +33,7 @@ impl Running {
         pool: &ConnectionPool,
         cluster: &mut ClusterView,
     ) -> Batches {
-        let mut batches = Batches {
-            capacity: keys.len(),
-            ..Batches::default()
-        };
+        let mut batches = Batches::with_capacity(keys.len());
         // Cache the last usable node: most keys go to the same node as the previous key.
         let mut last_usable = None;
         let mut is_usable = |node| {

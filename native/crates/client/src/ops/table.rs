@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 
 use holdfast_wire::KeyStatus;
 
-use super::operation::{Call, CopyBatch, OperationKind, Running};
+use super::operation::{Call, CopyBatch, Running};
 use crate::cluster::view::ClusterView;
+use crate::numbered::Numbered;
+use crate::ops::kind::OperationKind;
 use crate::runtime::poller::EventDescriptor;
 use crate::runtime::random::Random;
 use crate::runtime::timer_queue::TimerQueue;
-use crate::stripe::DecodeBatch;
-use crate::{ClientConfig, ClientError, ClusterMap, NodeEntry, Numbered};
+use crate::stripe::decoding::DecodeBatch;
+use crate::{ClientConfig, ClientError, ClusterMap, NodeEntry};
 
 /// The timers of finished operations are pruned only once the queue has at least this many.
 const TIMERS_MIN: usize = 1024;

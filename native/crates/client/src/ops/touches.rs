@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
 use holdfast_wire::{BlockId, EXISTS_PREFETCHES, EXISTS_TOUCHES, KeyStatus};
 
-use super::operation::{OperationKind, Running};
+use super::operation::Running;
 use super::request::{Request, RequestKind};
 use crate::connection::pool::ConnectionPool;
+use crate::ops::kind::OperationKind;
 
 /// The touches are sent once so many block ids are collected for one node.
 const TOUCH_KEYS: usize = 256;

@@ -6,7 +6,7 @@ use std::os::fd::RawFd;
 
 use holdfast_wire::Endpoint;
 
-use super::RdmaCommand;
+use crate::rdma::command::RdmaCommand;
 use crate::{Client, ClientError};
 
 impl Client {

@@ -1,28 +1,18 @@
 //! Registers memory with RDMA devices, before or in parallel with the calls that use it. No call
 //! waits for a registration (docs/decisions/0023).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_wire::TransportKind;
 
-use super::RdmaState;
+use super::{RdmaState, Registering, Waiting};
 use crate::{Client, ClientError, Deregister, RdmaCommand, Region, Route};
 
 /// The delay before registration is retried with a device that has refused a region.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-
-/// The registration queue of one device, which registers one region at a time.
-pub(crate) struct Registering {
-    /// The region being registered. It counts as in use, so that it cannot be freed meanwhile.
-    under_way: Arc<Region>,
-    waiting: Waiting,
-}
-
-/// The regions that wait to be registered, by region number. They may be closed or dropped first.
-type Waiting = BTreeMap<u64, Weak<Region>>;
 
 impl RdmaState {
     /// Queues a region for registration with a device if needed. Returns whether that is pending.

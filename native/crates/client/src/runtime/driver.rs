@@ -10,10 +10,11 @@ use holdfast_sync::{Condvar, Mutex, MutexGuard};
 
 use super::fork::ForkGuard;
 use super::poller::Poller;
+use super::signals::block_signals;
 use super::state::State;
 use crate::ops::operation::OperationShared;
 use crate::ops::table::Job;
-use crate::stripe::Buffers;
+use crate::stripe::buffers::Buffers;
 use crate::{ClientConfig, ClientError};
 
 /// The interval at which the background thread checks for work that no other thread is doing.
@@ -379,14 +380,4 @@ fn is_idle(state: &State) -> bool {
     state.operations.is_empty()
         && state.touches.next_timer().is_none()
         && !state.pool.has_pending_work(Instant::now())
-}
-
-/// Blocks all signals on the calling thread, so that they go to the application's own threads.
-pub(crate) fn block_signals() {
-    // SAFETY: the signal set is a local variable, and these calls cannot fail with valid arguments.
-    unsafe {
-        let mut all: libc::sigset_t = std::mem::zeroed();
-        libc::sigfillset(&raw mut all);
-        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, std::ptr::null_mut());
-    }
 }

@@ -7,11 +7,12 @@ use holdfast_wire::{AnswerStatus, KeyStatus};
 use super::state::State;
 use crate::RdmaCommand;
 use crate::connection::ConnectionEvent;
-use crate::connection::pool::{Interrupted, Received};
+use crate::connection::interrupted::Interrupted;
+use crate::connection::pool::io::Received;
+use crate::ops::batches::Target;
 use crate::ops::operation::CopyBatch;
 use crate::ops::request::{Outcome, Request, RequestKind, status_of_refusal};
-use crate::ops::routing::Target;
-use crate::stripe::DecodeBatch;
+use crate::stripe::decoding::DecodeBatch;
 
 /// The most reads in one [`State::drain`]. They are enough to empty a full socket buffer.
 const DRAIN_SLICES: usize = 64;

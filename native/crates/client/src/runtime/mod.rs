@@ -5,6 +5,7 @@ mod events;
 pub(crate) mod fork;
 pub(crate) mod poller;
 pub(crate) mod random;
+pub(crate) mod signals;
 pub(crate) mod state;
 pub(crate) mod timer_queue;
 mod timers;

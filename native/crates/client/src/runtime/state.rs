@@ -12,14 +12,15 @@ use super::driver::DriverState;
 use super::poller::Poller;
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
+use crate::ops::batches::Target;
 use crate::ops::durable::DurableCoordinator;
-use crate::ops::operation::{Call, OperationKind, OperationShared, Running};
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::{Call, OperationShared, Running};
 use crate::ops::request::Request;
-use crate::ops::routing::Target;
 use crate::ops::table::OperationTable;
 use crate::ops::touches::Touches;
 use crate::rdma::RdmaState;
-use crate::stripe::StripeScheduler;
+use crate::stripe::scheduler::StripeScheduler;
 use crate::{ClientConfig, ClientError, ClusterMap};
 
 pub(crate) struct State {

@@ -5,7 +5,8 @@ use std::time::Instant;
 use holdfast_wire::KeyStatus;
 
 use super::state::State;
-use crate::connection::pool::{PoolTimer, SILENCE_MIN, SILENT_HALF, SILENT_QUARTER};
+use crate::connection::pool::PoolTimer;
+use crate::connection::pool::liveness::{SILENCE_MIN, SILENT_HALF, SILENT_QUARTER};
 use crate::ops::durable::POLL_INTERVAL;
 use crate::ops::table::OperationTimer;
 

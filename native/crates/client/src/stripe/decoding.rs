@@ -2,7 +2,8 @@ use std::sync::Arc;
 
 use holdfast_erasure::{Decoder, Place, PresentShard, Run, ShardTail, StripeVersion, Workspace};
 
-use super::{StripeMemory, Stripes};
+use super::Stripes;
+use super::memory::StripeMemory;
 use crate::Segments;
 use crate::memory::segments::BlockCursor;
 

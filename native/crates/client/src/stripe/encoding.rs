@@ -2,10 +2,11 @@ use std::sync::Arc;
 
 use holdfast_erasure::{Encoder, Scheme, StripeVersion, Workspace};
 
+use super::Stripes;
 use super::decoding::block_runs;
-use super::{StripeMemory, Stripes};
+use super::memory::StripeMemory;
 use crate::client::{Client, Request};
-use crate::ops::operation::OperationKind;
+use crate::ops::kind::OperationKind;
 use crate::{ClientError, Segments, SegmentsError};
 
 /// While it encodes, a thread drives the I/O of other calls each time it has done this many bytes.

@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use super::Stripes;
 use crate::connection::Connection;
-use crate::connection::pool::{ConnectionPool, SILENT_HALF};
-use crate::ops::operation::{OperationKind, Running};
+use crate::connection::pool::ConnectionPool;
+use crate::connection::pool::liveness::SILENT_HALF;
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::Running;
 use crate::ops::request::Request;
 use crate::ops::table::OperationTable;
 

@@ -10,33 +10,28 @@
 //! of one version are used, and the other requests are cancelled. **Puts** go to all k + m nodes,
 //! and succeed once k + `spare_chunks` chunks are stored, or k if the other nodes are away.
 
-mod buffer_pool;
-mod buffers;
-mod decoding;
+pub(crate) mod buffer_pool;
+pub(crate) mod buffers;
+pub(crate) mod decoding;
 mod encoding;
 mod hedge;
-mod key;
-mod latency;
-mod memory;
+pub(crate) mod key;
+pub(crate) mod latency;
+pub(crate) mod memory;
 mod read;
 mod replacement;
-mod scheduler;
+pub(crate) mod scheduler;
 mod write;
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::ops::operation::OperationKind;
+use crate::ops::kind::OperationKind;
 
 use holdfast_erasure::{SHARD_TAIL_BYTES, Scheme, ShardTail, StripeVersion};
 
-pub(crate) use buffer_pool::{Bounce, BufferPool, BufferPools};
-pub(crate) use buffers::Buffers;
-pub(crate) use decoding::DecodeBatch;
-pub(crate) use key::StripeKey;
-pub(crate) use latency::LatencyTracker;
-pub(crate) use memory::StripeMemory;
-pub(crate) use scheduler::StripeScheduler;
+use key::StripeKey;
+use memory::StripeMemory;
 
 /// The erasure coding state of one operation.
 pub(crate) struct Stripes {

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use holdfast_wire::KeyStatus;
 
+use super::decoding::DecodeBatch;
+use super::key::StripeKey;
 use super::replacement::replacement_index;
-use super::{DecodeBatch, ReadProgress, StripeKey, Stripes};
+use super::{ReadProgress, Stripes};
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
+use crate::ops::batches::{Batches, Target};
 use crate::ops::operation::Running;
-use crate::ops::routing::{Batches, Target};
 use crate::ops::table::OperationTable;
 
 pub(super) fn hit_or_corrupt(is_intact: bool) -> KeyStatus {

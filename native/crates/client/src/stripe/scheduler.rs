@@ -3,11 +3,13 @@
 
 use std::time::Instant;
 
-use super::{DecodeBatch, Stripes};
+use super::Stripes;
+use super::decoding::DecodeBatch;
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::operation::{OperationKind, Running};
-use crate::ops::routing::Batches;
+use crate::ops::batches::Batches;
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::Running;
 
 /// The share of the bytes read that may be spent on hedging against slow but responsive nodes.
 const HEDGE_SHARE: f64 = 0.05;

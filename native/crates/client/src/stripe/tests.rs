@@ -6,8 +6,9 @@ use holdfast_erasure::Scheme;
 use holdfast_wire::{KeyStatus, TICKET_BYTES};
 
 use crate::connection::CopyBlock;
-use crate::ops::operation::{CopyBatch, OperationKind};
-use crate::ops::routing::Target;
+use crate::ops::batches::Target;
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::CopyBatch;
 use crate::{Client, ClientConfig, Keys, Operation, Request, SpaceOwners};
 
 /// A client without a map, and a call that asks it for one block.

@@ -8,9 +8,10 @@ use holdfast_wire::KeyStatus;
 use super::Stripes;
 use super::replacement::replacement_index;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::operation::{OperationKind, Running};
+use crate::ops::batches::{Batches, Target};
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::Running;
 use crate::ops::request::{Request, RequestKind};
-use crate::ops::routing::{Batches, Target};
 
 impl Running {
     /// Routes keys to all their usable owners that do not have their chunk yet.

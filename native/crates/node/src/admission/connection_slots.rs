@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::admission::budget::{Budget, Charge};
-use crate::connection::session::Caller;
+use crate::admission::caller::Caller;
 
 /// One in this many connection slots is reserved for peer nodes, so that clients cannot starve
 /// rebalancing and rebuilds.

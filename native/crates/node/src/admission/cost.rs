@@ -1,11 +1,6 @@
 //! The estimated cost of a request, and the measured cost of a connection's turn.
 
 use holdfast_qos::SMALL_BYTES_MAX;
-use holdfast_wire::Kind;
-use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-
-use crate::connection::exchange::Request;
-use crate::connection::session::Session;
 
 /// A request occupies a reactor about as long as sending this many bytes does.
 const REQUEST_COST_BYTES: u64 = 8 << 10;
@@ -22,28 +17,6 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// Reads the cost without decoding the request. Every body with keys starts with three 32-bit
-    /// fields: the space, an argument and the key count. The handler rejects malformed bodies.
-    pub(crate) fn of(request: &Request<'_>, session: &Session) -> Self {
-        let moves_blocks = match request.header.kind {
-            Kind::Get | Kind::GetOffered | Kind::Put | Kind::PutOffered => true,
-            Kind::Exists | Kind::Delete | Kind::Pin | Kind::Retentions | Kind::Stat => false,
-            _ => return Self::default(),
-        };
-        let [space, _, keys, ..] = request.body.as_chunks::<4>().0 else {
-            return Self::default();
-        };
-        let keys = u64::from(u32::from_le_bytes(*keys).min(KEYS_PER_REQUEST_MAX));
-        let block_bytes = match moves_blocks {
-            true => session.block_bytes(u32::from_le_bytes(*space)),
-            false => 0,
-        };
-        Self {
-            keys,
-            bytes: keys * u64::from(block_bytes),
-        }
-    }
-
     pub(crate) fn is_small(self) -> bool {
         self.keys > 0 && self.bytes <= SMALL_BYTES_MAX
     }

@@ -3,13 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use holdfast_transport::Stream;
-use holdfast_wire::{AnswerStatus, Kind};
 use parking_lot::Mutex;
-
-use crate::connection::Context;
-use crate::connection::session::{Caller, Denied};
-use crate::node::Node;
 
 /// The maximum number of distinct denials per tenant. Further ones are counted without details.
 const DETAILED_PER_TENANT_MAX: usize = 16;
@@ -37,7 +31,12 @@ pub struct Denial {
 pub(crate) struct Denials(Mutex<BTreeMap<Denial, u64>>);
 
 impl Denials {
-    fn add(&self, mut denial: Denial) {
+    pub(crate) fn take(&self) -> Vec<(Denial, u64)> {
+        let counts = std::mem::take(&mut *self.0.lock());
+        counts.into_iter().collect()
+    }
+
+    pub(crate) fn add(&self, mut denial: Denial) {
         let mut counts = self.0.lock();
         if !counts.contains_key(&denial) {
             let of_tenant = counts.keys().filter(|it| it.tenant == denial.tenant);
@@ -53,42 +52,6 @@ impl Denials {
             denial.tenant = 0;
         }
         *counts.entry(denial).or_default() += 1;
-    }
-}
-
-/// Counts `denied` if it refuses access. `caller` is `None` before the handshake.
-pub(crate) fn note_denial(
-    context: &Context<'_>,
-    stream: &Stream,
-    caller: Option<Caller>,
-    kind: Kind,
-    denied: &Denied,
-) {
-    let is_authenticated = match denied.status {
-        AnswerStatus::Unauthenticated => false,
-        // `Connect` and `Offer` only probe for a faster transport, so they are not audited.
-        AnswerStatus::PermissionDenied if !matches!(kind, Kind::Connect | Kind::Offer) => true,
-        _ => return,
-    };
-    context.shared.denials.add(Denial {
-        tenant: match caller {
-            Some(Caller::Tenant(tenant)) => tenant,
-            _ => 0,
-        },
-        is_authenticated,
-        address: stream.addresses().ok().flatten().map(|(_, peer)| peer),
-        request: format!("{kind:?}"),
-        reason: denied.text.clone(),
-    });
-    context.counters.access_denied.add(1);
-}
-
-impl Node {
-    /// Returns up to 256 different denials since the last call, each with its count.
-    #[must_use]
-    pub fn take_denials(&self) -> Vec<(Denial, u64)> {
-        let counts = std::mem::take(&mut *self.shared.denials.0.lock());
-        counts.into_iter().collect()
     }
 }
 

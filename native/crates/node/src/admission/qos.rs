@@ -6,8 +6,8 @@ use std::sync::Arc;
 use holdfast_qos::{Flow, TokenBucket};
 use parking_lot::Mutex;
 
-use super::tenant_qos::{Demand, TenantQos};
-use crate::{Node, TenantTraffic};
+use super::tenant_qos::TenantQos;
+use crate::TenantTraffic;
 
 /// The burst size of the link's token buckets, as time at the full rate. It is large enough that a
 /// reactor that wakes late loses no bandwidth. A larger burst would queue in the NIC, and delay
@@ -75,6 +75,10 @@ impl Qos {
         Arc::clone(tenants.entry(tenant).or_insert_with(new))
     }
 
+    pub(crate) fn forget(&self, tenant: u32) {
+        self.tenants.lock().remove(&tenant);
+    }
+
     pub(crate) fn tenants(&self) -> Vec<Arc<TenantQos>> {
         self.tenants.lock().values().cloned().collect()
     }
@@ -83,37 +87,5 @@ impl Qos {
         let tenants = self.tenants.lock();
         let tenants = tenants.iter().filter(|it| *it.0 != Flow::REPAIR.id);
         tenants.map(|it| (*it.0, it.1.counters.read())).collect()
-    }
-}
-
-impl Node {
-    /// Replaces the default scheduling settings. Call it before [`Node::start`].
-    pub fn configure_qos(&self, settings: QosSettings) {
-        let (qos, now_us) = (&self.shared.qos, self.shared.clock.monotonic_us());
-        *qos.settings.lock() = settings;
-        let repair = qos.tenant(Flow::REPAIR.id);
-        repair.set(settings.repair_weight, (0, 0), now_us);
-        let mut link = qos.link.lock();
-        link.send.set_rate(settings.network_bytes_per_s, now_us);
-        link.receive.set_rate(settings.network_bytes_per_s, now_us);
-    }
-
-    /// Sets a tenant's weight, and this node's share of its limits; 0 means no limit.
-    pub fn set_tenant_qos(&self, tenant: u32, weight: u32, bytes_per_s: u64, ops_per_s: u64) {
-        let now_us = self.shared.clock.monotonic_us();
-        let tenant = self.shared.qos.tenant(tenant);
-        tenant.set(weight, (bytes_per_s, ops_per_s), now_us);
-    }
-
-    /// Returns a limited tenant's demand for bytes and for operations since the last call.
-    #[must_use]
-    pub fn take_demand(&self, tenant: u32) -> [Demand; 2] {
-        let now_us = self.shared.clock.monotonic_us();
-        self.shared.qos.tenant(tenant).take_demand(now_us)
-    }
-
-    /// Drops the settings and counters of a deleted tenant.
-    pub fn forget_tenant(&self, tenant: u32) {
-        self.shared.qos.tenants.lock().remove(&tenant);
     }
 }

@@ -7,8 +7,7 @@ use foldhash::HashSet;
 use holdfast_wire::{AnswerStatus, Ticket, TicketKind};
 use parking_lot::RwLock;
 
-use crate::Node;
-use crate::connection::session::Denied;
+use crate::admission::caller::Denied;
 
 /// The key for which a ticket was issued.
 pub(crate) struct Holder {
@@ -64,17 +63,13 @@ impl Revocations {
         holder.valid_in.set(version);
         Ok(())
     }
-}
 
-impl Node {
-    /// Replaces the ticket holders and the tenants whose requests are refused.
-    pub fn set_revocations(&self, holders: &[u64], tenants: &[u32]) {
-        let revocations = &self.shared.revocations;
+    pub(crate) fn set(&self, holders: &[u64], tenants: &[u32]) {
         let lists = Lists {
             holders: holders.iter().copied().collect(),
             tenants: tenants.iter().copied().collect(),
         };
-        *revocations.lists.write() = lists;
-        revocations.version.fetch_add(1, Ordering::Release);
+        *self.lists.write() = lists;
+        self.version.fetch_add(1, Ordering::Release);
     }
 }

@@ -6,7 +6,7 @@ use holdfast_qos::{Flow, Position, TokenBucket};
 use parking_lot::Mutex;
 
 use super::cost::Cost;
-use crate::metrics::cache_use::CacheUse;
+use crate::metrics::space_traffic::CacheUse;
 use crate::metrics::traffic::TrafficCounters;
 
 /// The burst size of a tenant's token buckets, as time at the full rate.
@@ -78,7 +78,7 @@ impl TenantQos {
         }
     }
 
-    pub(super) fn set(&self, weight: u32, rates: (u64, u64), now_us: u64) {
+    pub(crate) fn set(&self, weight: u32, rates: (u64, u64), now_us: u64) {
         self.weight.store(weight, Ordering::Relaxed);
         for (limit, rate) in self.limits.lock().iter_mut().zip([rates.0, rates.1]) {
             limit.bucket.set_rate(rate, now_us);
@@ -151,7 +151,7 @@ impl TenantQos {
         }
     }
 
-    pub(super) fn take_demand(&self, now_us: u64) -> [Demand; 2] {
+    pub(crate) fn take_demand(&self, now_us: u64) -> [Demand; 2] {
         self.limits.lock().each_mut().map(|limit| Demand {
             debt: limit.bucket.balance(now_us).min(0).unsigned_abs(),
             ..std::mem::take(&mut limit.demand)

@@ -1,16 +1,19 @@
 //! Starts a request at once, defers it until its tenant's limits allow it, or refuses it as busy.
 
 use holdfast_qos::{Flow, Priority};
+use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
 use holdfast_wire::{AnswerStatus, Header, Kind};
 
-use super::{Connection, Context, End, Phase};
+use super::{Connection, Phase};
 use crate::admission::budget::Charge;
+use crate::admission::caller::Denied;
 use crate::admission::cost::Cost;
-use crate::admission::denials::note_denial;
 use crate::admission::tenant_qos::{Admission, Reservation, TenantQos};
+use crate::connection::context::{Context, note_denial};
+use crate::connection::end::End;
 use crate::connection::exchange::{Failure, Request};
 use crate::connection::outgoing::RequestInfo;
-use crate::connection::session::Denied;
+use crate::connection::session::Session;
 use crate::metrics::counters::Counters;
 use crate::requests;
 use crate::server::shared::Shared;
@@ -83,7 +86,7 @@ impl Connection {
         let Phase::Open(session) = &self.phase else {
             return Ok(());
         };
-        let (cost, now_us) = (Cost::of(request, session), context.now_us);
+        let (cost, now_us) = (cost_of(request, session), context.now_us);
         context.work.requests += 1;
         context.work.has_small_request |= cost.is_small() && !session.is_node();
         let wait_us_max = context.wait_us_max(&request.info);
@@ -247,5 +250,27 @@ impl Connection {
         context.counters.keys_busy.add(cost.keys);
         let denied = Denied::new(AnswerStatus::Busy, text);
         self.exchange.send_refusal(info, &denied, context);
+    }
+}
+
+/// Reads the cost without decoding the request. Every body with keys starts with three 32-bit
+/// fields: the space, an argument and the key count. The handler rejects malformed bodies.
+fn cost_of(request: &Request<'_>, session: &Session) -> Cost {
+    let moves_blocks = match request.header.kind {
+        Kind::Get | Kind::GetOffered | Kind::Put | Kind::PutOffered => true,
+        Kind::Exists | Kind::Delete | Kind::Pin | Kind::Retentions | Kind::Stat => false,
+        _ => return Cost::default(),
+    };
+    let [space, _, keys, ..] = request.body.as_chunks::<4>().0 else {
+        return Cost::default();
+    };
+    let keys = u64::from(u32::from_le_bytes(*keys).min(KEYS_PER_REQUEST_MAX));
+    let block_bytes = match moves_blocks {
+        true => session.block_bytes(u32::from_le_bytes(*space)),
+        false => 0,
+    };
+    Cost {
+        keys,
+        bytes: keys * u64::from(block_bytes),
     }
 }

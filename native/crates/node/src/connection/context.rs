@@ -3,10 +3,13 @@ use std::sync::Arc;
 use holdfast_engine::{BlockLocation, PinnedBlock, PutKey, Reservation};
 use holdfast_qos::Flow;
 use holdfast_tiers::ReservedBlock;
-use holdfast_transport::IoVector;
+use holdfast_transport::{IoVector, Stream};
+use holdfast_wire::{AnswerStatus, Kind};
 use mio::Token;
 
+use crate::admission::caller::{Caller, Denied};
 use crate::admission::cost::Work;
+use crate::admission::denials::Denial;
 use crate::admission::scheduler::Quantum;
 use crate::connection::outgoing::RequestInfo;
 use crate::metrics::counters::Counters;
@@ -70,4 +73,31 @@ impl Context<'_> {
     pub(crate) fn epoch(&self) -> u64 {
         self.shared.route().epoch()
     }
+}
+
+/// Counts `denied` if it refuses access. `caller` is `None` before the handshake.
+pub(crate) fn note_denial(
+    context: &Context<'_>,
+    stream: &Stream,
+    caller: Option<Caller>,
+    kind: Kind,
+    denied: &Denied,
+) {
+    let is_authenticated = match denied.status {
+        AnswerStatus::Unauthenticated => false,
+        // `Connect` and `Offer` only probe for a faster transport, so they are not audited.
+        AnswerStatus::PermissionDenied if !matches!(kind, Kind::Connect | Kind::Offer) => true,
+        _ => return,
+    };
+    context.shared.denials.add(Denial {
+        tenant: match caller {
+            Some(Caller::Tenant(tenant)) => tenant,
+            _ => 0,
+        },
+        is_authenticated,
+        address: stream.addresses().ok().flatten().map(|(_, peer)| peer),
+        request: format!("{kind:?}"),
+        reason: denied.text.clone(),
+    });
+    context.counters.access_denied.add(1);
 }

@@ -1,9 +1,11 @@
 use holdfast_wire::AnswerStatus;
 use holdfast_wire::limits::HELLO_DEADLINE_MS;
 
-use super::{Connection, Context, End, Phase, Turn};
+use super::{Connection, Phase, Turn};
 use crate::NodeConfig;
-use crate::connection::session::{Caller, Denied};
+use crate::admission::caller::{Caller, Denied};
+use crate::connection::context::Context;
+use crate::connection::end::End;
 
 /// How long a request may overrun its deadline before its connection is closed, in milliseconds.
 const GRACE_MS: u64 = 250;
@@ -148,5 +150,12 @@ impl Connection {
                 self.exchange.announce_retired(view, context);
             }
         }
+    }
+}
+
+impl Connection {
+    /// Returns when the next parked request or read pin expires, in monotonic milliseconds.
+    pub(crate) fn next_look_ms(&self) -> Option<u64> {
+        self.exchange().parked_until_ms()
     }
 }

@@ -8,11 +8,11 @@ use holdfast_wire::{
 };
 
 use crate::admission::budget::Charge;
+use crate::admission::caller::Denied;
 use crate::admission::grant::GrantedPut;
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::outgoing::{Message, Outgoing, RequestInfo, answer_kind};
 use crate::connection::parked::Parked;
-use crate::connection::session::Denied;
 use crate::rdma::{FetchedPut, RdmaPair};
 use crate::shm::offered::OfferedCopy;
 use crate::shm::read_pins::ReadPins;

@@ -6,7 +6,7 @@ use holdfast_tiers::{Cold, FetchDone, Fetched};
 use parking_lot::Mutex;
 
 use crate::admission::budget::Charge;
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::server::wakeup::Wakeup;
 
 /// The flash reads that one request waits for.

@@ -1,11 +1,13 @@
 use holdfast_verbs::Completion;
 use holdfast_wire::{AnswerStatus, HEADER_BYTES, Header, Kind, WireError};
 
-use super::{Connection, Context, End, Phase, Turn, malformed};
+use super::{Connection, Phase, Turn, malformed};
+use crate::admission::caller::Denied;
 use crate::admission::scheduler::Quantum;
-use crate::connection::exchange::{Failure, Request};
+use crate::connection::context::Context;
+use crate::connection::end::End;
+use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::Message;
-use crate::connection::session::Denied;
 use crate::rdma::DeviceContexts;
 use crate::requests::connect;
 
@@ -166,6 +168,23 @@ fn decode(message: &[u8]) -> Result<(Header, &[u8]), WireError> {
     }
     Header::verify(head, check, body)?;
     Ok((header, body))
+}
+
+impl Exchange {
+    /// Checksums up to about `bytes_max` bytes of RDMA puts, and finishes the completed puts.
+    pub(crate) fn store_fetched(&mut self, bytes_max: usize, context: &mut Context<'_>) {
+        let mut share = bytes_max;
+        while share > 0
+            && let Some(put) = self.fetched.front_mut()
+        {
+            let (bytes, is_done) = put.advance(share);
+            share = share.saturating_sub(bytes);
+            if is_done && let Some(put) = self.fetched.pop_front() {
+                let (admitted, checksums, expected) = put.into_parts();
+                admitted.finish(self, context, &checksums, expected.into_iter());
+            }
+        }
+    }
 }
 
 #[cfg(test)]

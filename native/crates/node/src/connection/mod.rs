@@ -2,19 +2,23 @@ use std::io;
 
 use holdfast_transport::{Family, LowWater, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, HELLO_DEADLINE_MS, REQUESTS_IN_FLIGHT_MAX};
-use holdfast_wire::{AnswerStatus, Header, KeyStatus, Kind, Refusal, WireError};
+use holdfast_wire::{AnswerStatus, Header, KeyStatus, Kind, Refusal};
 
+use crate::admission::caller::Denied;
 use crate::admission::grant::GrantedPut;
 use crate::connection::admission::Deferred;
+use crate::connection::context::Context;
+use crate::connection::end::End;
 use crate::connection::exchange::{Exchange, Request};
 use crate::connection::incoming::{Incoming, ReadResult};
 use crate::connection::outgoing::{Message, RequestInfo};
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 use crate::requests;
 
 mod admission;
-mod context;
+pub(crate) mod context;
 mod deadlines;
+pub(crate) mod end;
 pub(crate) mod exchange;
 pub(crate) mod flash_reads;
 pub(crate) mod incoming;
@@ -25,48 +29,11 @@ mod sending;
 pub(crate) mod session;
 pub(crate) mod sync_watch;
 
-pub(crate) use context::{Context, Scratch};
-
 /// The limit on unsent bytes in a socket's buffer, behind which a small response has to wait. With
 /// much less, large gets become slower.
 const UNSENT_BYTES_MAX: u32 = 1 << 20;
 /// How long a closing connection waits for its last frame to reach the peer, in milliseconds.
 const CLOSING_MS: u64 = 1000;
-
-#[derive(Debug)]
-pub(crate) enum End {
-    /// The peer has disconnected or the stream is broken, so no `Goodbye` is sent.
-    Gone,
-    /// The peer did not read a response in time, so the connection is reset.
-    SlowReader,
-    /// The connection closes with a `Goodbye` frame that carries this error.
-    Goodbye(Denied),
-    /// A response that is already queued tells the peer why the connection closes.
-    Refused,
-}
-
-impl From<WireError> for End {
-    fn from(error: WireError) -> Self {
-        Self::Goodbye(Denied::new(error.status(), error.to_string()))
-    }
-}
-
-impl From<Denied> for End {
-    fn from(denied: Denied) -> Self {
-        Self::Goodbye(denied)
-    }
-}
-
-impl From<io::Error> for End {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::InvalidData => {
-                Denied::new(AnswerStatus::Malformed, error.to_string()).into()
-            }
-            _ => Self::Gone,
-        }
-    }
-}
 
 /// The outcome of a turn, which tells the reactor when to schedule the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::mem;
 
+use crate::connection::context::Context;
 use crate::connection::exchange::Exchange;
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::Session;
-use crate::connection::{Connection, Context};
 
 /// A parked request stops waiting when only its timeout divided by this number is left, so that its
 /// response arrives on time.
@@ -56,18 +56,11 @@ impl Exchange {
     }
 
     /// Returns the earliest time at which a parked request or a read pin expires.
-    fn parked_until_ms(&self) -> Option<u64> {
+    pub(super) fn parked_until_ms(&self) -> Option<u64> {
         let times = self
             .parked
             .iter()
             .map(|parked| answer_by_ms(&parked.info()));
         times.chain(self.read_pins.until_ms()).min()
-    }
-}
-
-impl Connection {
-    /// Returns when the next parked request or read pin expires, in monotonic milliseconds.
-    pub(crate) fn next_look_ms(&self) -> Option<u64> {
-        self.exchange().parked_until_ms()
     }
 }

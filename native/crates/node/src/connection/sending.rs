@@ -1,6 +1,8 @@
 //! Writes a connection's queued responses to its socket.
 
-use super::{Connection, Context, End, Phase};
+use super::{Connection, Phase};
+use crate::connection::context::Context;
+use crate::connection::end::End;
 
 /// The most payload bytes passed to the kernel in one call (measured in docs/decisions/0011).
 const WRITE_BYTES: usize = 1 << 20;

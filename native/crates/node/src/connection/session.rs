@@ -13,32 +13,10 @@ use holdfast_wire::{
 
 use crate::admission::backlog::{Backlog, Levels};
 use crate::admission::budget::{Budget, Charge};
+use crate::admission::caller::{Caller, Denied};
 use crate::admission::revocations::Holder;
 use crate::admission::tenant_qos::TenantQos;
 use crate::server::shared::{DEFERRED_BYTES_MAX, Shared, TenantBudgets};
-
-/// The status and error message with which a whole request is refused.
-#[derive(Debug)]
-pub(crate) struct Denied {
-    pub(crate) status: AnswerStatus,
-    pub(crate) text: String,
-}
-
-impl Denied {
-    pub(crate) fn new(status: AnswerStatus, text: impl Into<String>) -> Self {
-        Self {
-            status,
-            text: text.into(),
-        }
-    }
-}
-
-/// The authenticated identity of a connection's peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Caller {
-    Tenant(u32),
-    Node(u64),
-}
 
 struct Binding {
     spec: SpaceSpec,

@@ -5,13 +5,14 @@ use std::iter;
 use holdfast_tiers::RecordChange;
 use holdfast_wire::{AnswerStatus, BlockId, KeyStatus, KeysRequest, Record};
 
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::parked::Parked;
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 use crate::connection::sync_watch::SyncWatch;
-use crate::requests::answer_statuses;
+use crate::requests::blocks::answer_statuses;
 use crate::server::shared::Shared;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

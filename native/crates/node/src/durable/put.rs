@@ -8,13 +8,14 @@ use holdfast_tiers::{DurableDone, NotDurable, RecordChange, ReservedBlock};
 use holdfast_wire::{AnswerStatus, BlockId, KeyStatus, Record};
 use parking_lot::Mutex;
 
+use crate::admission::admitted_put::AdmittedPut;
 use crate::admission::budget::{Charge, charge_of};
-use crate::admission::grant::AdmittedPut;
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::Exchange;
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::parked::Parked;
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 use crate::server::route::Route;
 use crate::server::shared::Shared;
 use crate::server::wakeup::Wakeup;
@@ -289,7 +290,7 @@ mod tests {
 
     use super::*;
     use crate::admission::budget::Budget;
-    use crate::connection::Scratch;
+    use crate::connection::context::Scratch;
     use crate::rdma::DeviceContexts;
     use crate::server::inbox::Inbox;
     use crate::{Clock, Identity, NodeConfig};

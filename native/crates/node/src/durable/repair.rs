@@ -9,7 +9,7 @@ use holdfast_wire::{Record, RecordKey, Stamp, TICKET_BYTES, bitmap_get};
 use parking_lot::Mutex;
 
 use super::survey::{Findings, Pass};
-use crate::repair::rebuild::{Lost, Plan};
+use crate::repair::rebuild::plan::{Lost, Plan};
 use crate::server::shared::Shared;
 use crate::{Node, NodeError, Rebuilt, SurveyRequest, Surveyed};
 

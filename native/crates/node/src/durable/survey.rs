@@ -12,7 +12,7 @@ use holdfast_wire::{
 };
 
 use crate::repair::peer_connection::{Origin, PeerConnection};
-use crate::repair::rebuild::{Lost, Source};
+use crate::repair::rebuild::plan::{Lost, Source};
 use crate::server::shared::Shared;
 use crate::{SurveyRequest, SurveyedSpace};
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use foldhash::HashMap;
 use holdfast_tiers::Cold;
 use holdfast_wire::BlockId;
 
-use super::reuse_sampler::{Bounds, Key, ReuseSampler, SAMPLES_MAX};
+use super::reuse_sampler::{Bounds, Key, SAMPLES_MAX};
+use super::space_traffic::{CacheUse, SpaceTraffic};
 use crate::NodeStats;
 use crate::admission::tenant_qos::TenantQos;
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::session::Session;
 use crate::server::shared::Shared;
 
@@ -28,21 +28,6 @@ const PASS_MS: u64 = 200;
 /// A missing block counts as evicted only at this age. Earlier, its put may still be in progress.
 const PROBE_AGE_MS_MIN: u64 = 500;
 
-/// What was read and stored in one cache space since the node started.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct SpaceTraffic {
-    /// The space's tenant.
-    pub tenant: u32,
-    /// The number of blocks that gets found, counting only those whose first owner is this node.
-    pub read_blocks: u64,
-    /// The number of blocks that were put, counting only those whose first owner is this node.
-    pub stored_blocks: u64,
-    /// The total size of the blocks that get requests found, in bytes.
-    pub served_bytes: u64,
-    /// The bytes that were read from flash for gets and prefetches.
-    pub flash_bytes: u64,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BlockUse {
     /// The block is part of a prompt that was looked up.
@@ -54,15 +39,6 @@ pub(crate) enum BlockUse {
     Stored,
     Touched,
     Deleted,
-}
-
-/// One tenant's use of its cache spaces.
-#[derive(Debug, Default)]
-pub(crate) struct CacheUse {
-    sampler: ReuseSampler,
-    spaces: HashMap<u32, SpaceTraffic>,
-    passes: u64,
-    next_pass_ms: u64,
 }
 
 impl Session {

@@ -11,8 +11,8 @@ use holdfast_verbs::{Access, Domain, MemoryRegion, Port, Ports, VerbsError};
 use holdfast_wire::Endpoint;
 use parking_lot::RwLock;
 
-use super::RdmaSettings;
 use crate::admission::budget::Budget;
+use crate::rdma::settings::RdmaSettings;
 
 /// The limit on concurrent searches for a caller's RDMA port. Each search takes a thread.
 pub(crate) const SEARCHES_MAX: u64 = 256;

@@ -10,19 +10,11 @@ use holdfast_verbs::{
 use mio::Token;
 
 use super::device::RdmaDevice;
+use super::limits::{SLOTS, WORK_MAX};
 use super::pair::{Leftover, RdmaPair};
 use super::shares::Shares;
-use crate::connection::session::Caller;
+use crate::admission::caller::Caller;
 
-/// Messages that one caller may have unanswered.
-pub(crate) const MESSAGES: u32 = 16;
-/// The receive slots per caller. A slot is reposted only when its response completes here, and the
-/// caller's next message can arrive before that. Each message therefore needs two slots.
-pub(super) const SLOTS: u32 = 2 * MESSAGES;
-/// Bytes of the largest message.
-pub(crate) const MESSAGE_BYTES: u32 = 16 << 10;
-/// The limit on outstanding work requests of one queue pair.
-pub(super) const WORK_MAX: u32 = 128;
 /// The most scatter/gather entries per work request. They take no more room than an inline send.
 const PIECES_MAX: u32 = 16;
 /// The longest wait for the completions of a failed queue pair's outstanding work requests. After

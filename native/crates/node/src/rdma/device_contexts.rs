@@ -11,13 +11,14 @@ use holdfast_wire::{AnswerStatus, Endpoint};
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 
-use super::RdmaSettings;
 use super::device::{RdmaDevice, RdmaPath};
-use super::device_context::{DeviceContext, MESSAGE_BYTES, MESSAGES};
+use super::device_context::DeviceContext;
+use super::limits::{MESSAGE_BYTES, MESSAGES};
 use super::pair::{Ended, RdmaPair};
+use crate::admission::caller::{Caller, Denied};
 use crate::admission::cost::Work;
 use crate::admission::scheduler::Quantum;
-use crate::connection::session::{Caller, Denied};
+use crate::rdma::settings::RdmaSettings;
 
 /// The maximum number of RDMA devices that one reactor uses.
 pub(crate) const DEVICES_MAX: usize = 8;

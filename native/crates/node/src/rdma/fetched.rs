@@ -1,10 +1,9 @@
-//! Verifies and commits the blocks of a put after the NIC has read them.
+//! Checksums the blocks of a put after the NIC has read them.
 
 use holdfast_checksum::Crc32c;
 
 use super::job::Fetched;
-use crate::connection::Context;
-use crate::connection::exchange::Exchange;
+use crate::admission::admitted_put::AdmittedPut;
 
 /// The bytes that are checksummed in one step. They fit into the L2 cache.
 const SLICE_BYTES: usize = 256 << 10;
@@ -30,7 +29,7 @@ impl FetchedPut {
     }
 
     /// Checksums about `bytes_max` bytes. Returns the number, and whether all blocks are done.
-    fn advance(&mut self, bytes_max: usize) -> (usize, bool) {
+    pub(crate) fn advance(&mut self, bytes_max: usize) -> (usize, bool) {
         let mut done = 0;
         while let Some(wanted) = self.fetched.put.wanted.get_mut(self.block) {
             if done >= bytes_max {
@@ -49,24 +48,9 @@ impl FetchedPut {
         }
         (done, true)
     }
-}
 
-impl Exchange {
-    /// Checksums up to about `bytes_max` bytes of RDMA puts, and finishes the completed puts.
-    pub(crate) fn store_fetched(&mut self, bytes_max: usize, context: &mut Context<'_>) {
-        let mut share = bytes_max;
-        while share > 0
-            && let Some(put) = self.fetched.front_mut()
-        {
-            let (bytes, is_done) = put.advance(share);
-            share = share.saturating_sub(bytes);
-            if is_done && let Some(put) = self.fetched.pop_front() {
-                let Fetched {
-                    put: admitted,
-                    expected,
-                } = *put.fetched;
-                admitted.finish(self, context, &put.checksums, expected.into_iter());
-            }
-        }
+    /// Returns the put, the checksums of its blocks, and those that the caller expects.
+    pub(crate) fn into_parts(self) -> (AdmittedPut, Vec<u32>, Vec<u32>) {
+        (self.fetched.put, self.checksums, self.fetched.expected)
     }
 }

@@ -4,8 +4,8 @@ use holdfast_engine::PinnedBlock;
 use holdfast_verbs::Chain;
 
 use super::pieces::{Run, touching};
+use crate::admission::admitted_put::AdmittedPut;
 use crate::admission::budget::Charge;
-use crate::admission::grant::AdmittedPut;
 use crate::connection::outgoing::RequestInfo;
 
 /// Adjacent runs are merged up to this size, beyond which the cost per work request is negligible.

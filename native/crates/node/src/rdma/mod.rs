@@ -5,18 +5,17 @@
 //! response follows on the same queue pair, so it arrives after the payload. No memory of this node
 //! is accessible to others.
 
-mod device;
+pub(crate) mod device;
 mod device_context;
 mod device_contexts;
 mod fetched;
 mod job;
+mod limits;
 mod pair;
 mod pieces;
-mod settings;
+pub(crate) mod settings;
 mod shares;
 
-pub(crate) use device::{RdmaDevices, RdmaPath, SEARCHES_MAX};
 pub(crate) use device_contexts::{DEVICES_MAX, DeviceContexts};
 pub(crate) use fetched::FetchedPut;
 pub(crate) use pair::{Ended, RdmaPair};
-pub use settings::RdmaSettings;

@@ -8,13 +8,14 @@ use holdfast_engine::PinnedBlock;
 use holdfast_verbs::{Chain, Completion, Done, QueuePair, status_text};
 use holdfast_wire::Piece;
 
-use super::device_context::{DeviceContext, MESSAGES, SLOTS, WORK_MAX};
+use super::device_context::DeviceContext;
 use super::fetched::FetchedPut;
 use super::job::{Answer, Fetched, Job, Step, Then};
+use super::limits::{MESSAGES, SLOTS, WORK_MAX};
 use super::pieces::{RdmaRegions, Run};
+use crate::admission::admitted_put::AdmittedPut;
 use crate::admission::budget::Charge;
 use crate::admission::cost::Work;
-use crate::admission::grant::AdmittedPut;
 use crate::admission::scheduler::Quantum;
 use crate::connection::outgoing::RequestInfo;
 

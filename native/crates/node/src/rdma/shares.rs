@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use holdfast_verbs::{Domain, QueuePair, ReceiveQueue, VerbsError};
 
-use super::device_context::{MESSAGE_BYTES, SLOTS};
-use crate::connection::session::Caller;
+use super::limits::{MESSAGE_BYTES, SLOTS};
+use crate::admission::caller::Caller;
 
 /// The extra shared receive queues that a tenant may have. A queue can lose slots when a queue pair
 /// closes. A spare replaces one that has lost too many, which remains until it is unused.

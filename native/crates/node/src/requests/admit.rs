@@ -3,9 +3,9 @@ use std::collections::HashMap;
 use holdfast_engine::{PutKey, Reservation, SpaceSpec};
 use holdfast_wire::{KeyStatus, Verdict};
 
+use crate::admission::admitted_put::{AdmittedPut, WantedBlock};
 use crate::admission::budget::{Charge, charge_of};
-use crate::admission::grant::{AdmittedPut, WantedBlock};
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::session::Session;
 use crate::durable;
@@ -108,7 +108,7 @@ impl Admission {
             let found = &mut scratch.reservations;
             if self.durable {
                 let reserve = |write| {
-                    durable::reserve(context.shared, spec, write, write_id, self.may_delete)
+                    durable::put::reserve(context.shared, spec, write, write_id, self.may_delete)
                 };
                 found.clear();
                 found.extend(writes.iter().map(reserve));

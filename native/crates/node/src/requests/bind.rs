@@ -1,8 +1,9 @@
 use holdfast_wire::{AnswerStatus, BindRequest};
 
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 
 /// Makes a space usable on the connection, or renews a ticket.
 pub(crate) fn bind(

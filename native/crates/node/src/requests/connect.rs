@@ -6,12 +6,13 @@ use holdfast_wire::limits::RDMA_MESSAGE_BYTES_MIN;
 use holdfast_wire::{AnswerStatus, Endpoint};
 
 use crate::admission::budget::Charge;
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::parked::Parked;
-use crate::connection::session::{Denied, Session};
-use crate::rdma::RdmaPath;
+use crate::connection::session::Session;
+use crate::rdma::device::RdmaPath;
 
 /// The result of a search thread: the path to a caller's RDMA port, or why there is none.
 type Search = Arc<OnceLock<Result<RdmaPath, String>>>;

@@ -1,13 +1,14 @@
 use holdfast_wire::{AnswerStatus, KeyStatus, KeysRequest, Rights};
 
 use super::blocks::{answer_statuses, done};
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
 use crate::connection::parked::Parked;
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 use crate::connection::sync_watch::SyncWatch;
-use crate::durable::{Change, change_records};
+use crate::durable::changes::{Change, change_records};
 use crate::metrics::cache_use::BlockUse;
 
 /// Deletes blocks. A block that is being read keeps its memory until the read ends.

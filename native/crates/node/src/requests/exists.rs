@@ -7,7 +7,7 @@ use holdfast_wire::{
 };
 
 use crate::admission::budget::{Charge, charge_of};
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 use crate::metrics::cache_use::BlockUse;

@@ -6,7 +6,7 @@ use holdfast_wire::limits::PAYLOAD_BYTES_MAX;
 use holdfast_wire::{BlockId, Header, KeyStatus, KeysRequest};
 
 use crate::admission::budget::{Charge, charge_of};
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::exchange::Exchange;
 use crate::connection::flash_reads::FlashReads;
 use crate::connection::outgoing::RequestInfo;

@@ -4,10 +4,11 @@ use super::gather::{Entry, gather};
 use super::locate::locate;
 use super::report::drop_damaged;
 use crate::admission::budget::Charge;
-use crate::connection::Context;
+use crate::admission::caller::Caller;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
-use crate::connection::session::{Caller, Session};
+use crate::connection::session::Session;
 
 /// Responds with the blocks as payload or, over shared memory, with their locations. Blocks that
 /// are only on flash are read into the arena first, while later requests proceed.

@@ -5,10 +5,11 @@ use holdfast_wire::{
 
 use super::gather::{Entry, gather};
 use crate::admission::budget::Charge;
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 
 /// Writes blocks to the caller's memory by RDMA, and sends the response after them.
 pub(crate) fn get_offered(

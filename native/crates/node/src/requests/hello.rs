@@ -5,10 +5,11 @@ use holdfast_wire::{
     Header, Hello, Kind, TicketKind, TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
 };
 
-use crate::admission::denials::note_denial;
+use crate::admission::caller::Denied;
+use crate::connection::context::{Context, note_denial};
+use crate::connection::end::End;
 use crate::connection::exchange::{Exchange, Request};
-use crate::connection::session::{Denied, Session};
-use crate::connection::{Context, End};
+use crate::connection::session::Session;
 
 /// Handles the hello and opens a session. A refusal also carries the node's identity and versions.
 pub(crate) fn hello(

@@ -1,13 +1,14 @@
 use holdfast_tiers::NotDurable;
 use holdfast_wire::limits::BODY_BYTES_MAX;
 use holdfast_wire::{
-    AnswerStatus, LIST_DELETED, ListAnswer, ListRequest, ListedBlock, RecordsAnswer,
-    RecordsRequest, bitmap_get,
+    AnswerStatus, LIST_DELETED, ListAnswer, ListRequest, RecordsAnswer, RecordsRequest, bitmap_get,
 };
 
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
+use crate::repair::listing::listed;
 use crate::server::shared::Shared;
 
 /// Blocks on one page, so that a page fits into a body.
@@ -95,18 +96,4 @@ fn check_lister(
         return Err(Denied::new(AnswerStatus::Busy, text));
     }
     Ok(())
-}
-
-pub(crate) fn listed(block: &holdfast_engine::ListedBlock) -> ListedBlock {
-    ListedBlock {
-        id: block.id,
-        tenant: block.tenant,
-        space: block.space,
-        block_bytes: block.block_bytes,
-        crc: block.crc,
-        write_id: block.write_id,
-        position: block.position,
-        idle_ms: block.idle_ms,
-        ttl_left_ms: block.ttl_left_ms.map_or(0, |left_ms| left_ms.max(1)),
-    }
 }

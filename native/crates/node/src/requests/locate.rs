@@ -5,10 +5,11 @@ use holdfast_wire::{
 
 use super::gather::{Entry, Gathered, absent, gather};
 use crate::admission::budget::Charge;
-use crate::connection::Context;
+use crate::admission::caller::Caller;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Request};
 use crate::connection::outgoing::RequestInfo;
-use crate::connection::session::{Caller, Session};
+use crate::connection::session::Session;
 use crate::metrics::cache_use::BlockUse;
 
 /// Responds with the blocks' locations in shared memory, after announcing any new views.

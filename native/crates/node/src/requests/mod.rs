@@ -5,13 +5,14 @@ use std::os::fd::OwnedFd;
 
 use holdfast_wire::{AnswerStatus, Kind};
 
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 
 mod admit;
 mod bind;
-mod blocks;
+pub(crate) mod blocks;
 mod connect;
 mod delete;
 mod exists;
@@ -28,10 +29,8 @@ mod put;
 mod report;
 mod stat;
 
-pub(crate) use blocks::answer_statuses;
 pub(crate) use connect::connect;
 pub(crate) use hello::hello;
-pub(crate) use list::listed;
 
 /// Calls the handler for a request on an open connection. `descriptor` returns the next file
 /// descriptor that the connection has received.

@@ -2,9 +2,10 @@ use std::os::fd::OwnedFd;
 
 use holdfast_wire::{AnswerStatus, RdmaRegion, RegionOffer, TransportKind};
 
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
-use crate::connection::session::{Denied, Session};
+use crate::connection::session::Session;
 use crate::shm::regions::OfferError;
 
 /// Registers a region of the caller's memory, for shared-memory puts or for RDMA transfers.

@@ -5,7 +5,7 @@ use holdfast_wire::{BlockId, KeyStatus, PinRequest, RETENTIONS_RELEASE, Rights};
 
 use super::blocks::answer_statuses;
 use crate::admission::budget::{Charge, charge_of};
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::flash_reads::FlashReads;
 use crate::connection::outgoing::RequestInfo;

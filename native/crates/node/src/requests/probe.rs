@@ -3,10 +3,12 @@ use holdfast_wire::{
     Rights, Stamp,
 };
 
-use crate::connection::Context;
+use crate::admission::caller::Denied;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
-use crate::connection::session::{Denied, Session};
-use crate::durable::{Change, capacity, change_records};
+use crate::connection::session::Session;
+use crate::durable::changes::{Change, change_records};
+use crate::durable::put::capacity;
 
 /// How far the stamp of a writer without the delete right may be ahead of the node's clock.
 const STAMP_LEAD_S_MAX: u64 = 24 * 3600;
@@ -111,7 +113,7 @@ fn check_epochs(asked: u64, stamp: Stamp, context: &Context<'_>) -> Result<(), D
         let text = format!("the node's cluster map has epoch {epoch}, which is newer than {asked}");
         return Err(Denied::new(AnswerStatus::StaleEpoch, text));
     }
-    if stamp != Stamp::ZERO && !context.shared.takes_stamp(stamp, epoch) {
+    if stamp != Stamp::ZERO && !context.shared.trust.takes_stamp(stamp, epoch) {
         let text = format!(
             "the node does not accept writes of epoch {} yet",
             stamp.epoch

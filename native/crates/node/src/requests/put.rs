@@ -5,11 +5,13 @@ use holdfast_wire::{
 };
 
 use super::admit::admit;
-use crate::admission::grant::{AdmittedPut, GrantedPut};
-use crate::connection::Context;
+use crate::admission::admitted_put::AdmittedPut;
+use crate::admission::caller::Denied;
+use crate::admission::grant::GrantedPut;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
-use crate::connection::session::{Denied, Session};
-use crate::durable::check_capacity;
+use crate::connection::session::Session;
+use crate::durable::put::check_capacity;
 use crate::shm::offered::OfferedCopy;
 
 /// Reserves memory for a put, and responds with a grant that says which blocks to send.

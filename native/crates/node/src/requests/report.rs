@@ -1,7 +1,7 @@
 use holdfast_wire::{KeyStatus, KeysRequest, Rights};
 
 use super::blocks::answer_statuses;
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 

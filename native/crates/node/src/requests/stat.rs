@@ -1,6 +1,6 @@
 use holdfast_wire::{KeyStatus, KeysRequest, Rights, StatAnswer, StatEntry};
 
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::session::Session;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use holdfast_tiers::TieredStore;
-use holdfast_wire::TicketVerifier;
+use holdfast_wire::{NodeTrust, TicketVerifier};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use crate::admission::budget::Budget;
@@ -13,8 +13,9 @@ use crate::admission::connection_slots::ConnectionSlots;
 use crate::admission::denials::Denials;
 use crate::admission::qos::Qos;
 use crate::admission::revocations::Revocations;
-use crate::durable::{Promises, Trust};
-use crate::rdma::{RdmaDevices, SEARCHES_MAX};
+use crate::durable::promises::Promises;
+use crate::durable::trust::Trust;
+use crate::rdma::device::{RdmaDevices, SEARCHES_MAX};
 use crate::repair::delete_log::DeleteLog;
 use crate::repair::rebalance_tombstones::RebalanceTombstones;
 use crate::server::route::Route;
@@ -180,6 +181,10 @@ impl Shared {
     pub(crate) fn is_dropped(&self, space: u32) -> bool {
         let dropped = self.dropped_spaces.read();
         !dropped.is_empty() && dropped.contains(&space)
+    }
+
+    pub(crate) fn trust(&self) -> NodeTrust {
+        self.trust.report(&self.clock, self.is_stopping())
     }
 
     pub(crate) fn stop(&self, at_ms: u64) {

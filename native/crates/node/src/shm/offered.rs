@@ -3,8 +3,8 @@
 use holdfast_checksum::ChecksumCopy;
 use holdfast_wire::{KeyStatus, OfferedEntry, Piece};
 
-use crate::admission::grant::AdmittedPut;
-use crate::connection::Context;
+use crate::admission::admitted_put::AdmittedPut;
+use crate::connection::context::Context;
 use crate::connection::exchange::Exchange;
 use crate::shm::regions::Regions;
 

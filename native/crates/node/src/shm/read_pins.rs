@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use holdfast_engine::PinnedBlock;
 
 use crate::admission::budget::Charge;
-use crate::connection::Context;
+use crate::connection::context::Context;
 use crate::connection::session::Session;
 
 /// How long a block read from flash stays pinned for the caller to copy it from shared memory, in

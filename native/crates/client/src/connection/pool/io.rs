@@ -4,8 +4,9 @@ use std::time::Instant;
 
 use holdfast_wire::{AnswerStatus, Endpoint, KeyStatus};
 
-use super::{ConnectionPool, Interrupted};
+use super::ConnectionPool;
 use crate::cluster::view::ClusterView;
+use crate::connection::interrupted::Interrupted;
 use crate::connection::{Connection, ConnectionContext, ConnectionEvent, Flushed};
 use crate::ops::request::{Request, RequestKind};
 use crate::rdma::{RdmaState, RdmaTimer};

@@ -6,8 +6,8 @@
 
 mod connect;
 mod failures;
-mod io;
-mod liveness;
+pub(crate) mod io;
+pub(crate) mod liveness;
 mod select;
 
 use std::collections::VecDeque;
@@ -17,18 +17,17 @@ use std::time::{Duration, Instant};
 use holdfast_transport::TlsClient;
 use holdfast_wire::{TICKET_BYTES, TransportKind};
 
-pub(crate) use failures::Interrupted;
-pub(crate) use io::Received;
-pub(crate) use liveness::{SILENCE_MIN, SILENT_HALF, SILENT_QUARTER};
-
-use super::{Connection, ConnectionFailure, Credential};
+use super::{Connection, ConnectionFailure};
+use crate::cluster::credential::Credential;
 use crate::cluster::peer::{Health, Peer};
 use crate::cluster::resolver::{Resolver, resolve};
+use crate::connection::interrupted::Interrupted;
+use crate::numbered::Numbered;
 use crate::rdma::RdmaState;
 use crate::runtime::poller::Poller;
 use crate::runtime::random::Random;
 use crate::runtime::timer_queue::TimerQueue;
-use crate::{ClientConfig, NodeEntry, Numbered};
+use crate::{ClientConfig, NodeEntry};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PoolTimer {
@@ -47,6 +46,13 @@ struct Counters {
     /// Connections that the client closed to cancel a transfer.
     aborted: u64,
     corrupt_blocks: u64,
+}
+
+/// The bulk get that was queued last, with the total payload of its requests so far.
+struct LastGet {
+    operation: u64,
+    connection: u64,
+    bytes: u64,
 }
 
 pub(crate) struct ConnectionPool {
@@ -68,7 +74,7 @@ pub(crate) struct ConnectionPool {
     broken: Vec<(u64, ConnectionFailure)>,
     interrupted: VecDeque<Interrupted>,
     timers: TimerQueue<PoolTimer>,
-    last_get: Option<select::LastGet>,
+    last_get: Option<LastGet>,
     counters: Counters,
     is_closed: bool,
 }

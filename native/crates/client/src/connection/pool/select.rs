@@ -10,18 +10,10 @@ use std::time::Instant;
 
 use holdfast_wire::{KeyStatus, TransportKind};
 
-use super::ConnectionPool;
-use super::failures::Interrupted;
+use super::{ConnectionPool, LastGet};
 use crate::connection::Connection;
-use crate::ops::request::{Request, RequestKind};
-use crate::ops::routing::REQUEST_BYTES_MAX;
-
-/// The bulk get that was queued last, with the total payload of its requests so far.
-pub(super) struct LastGet {
-    operation: u64,
-    connection: u64,
-    bytes: u64,
-}
+use crate::connection::interrupted::Interrupted;
+use crate::ops::request::{REQUEST_BYTES_MAX, Request, RequestKind};
 
 impl ConnectionPool {
     /// Queues an operation's request and returns the number of its connection. A get that

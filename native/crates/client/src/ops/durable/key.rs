@@ -5,8 +5,8 @@ use std::time::Instant;
 use holdfast_quorum::{Holder, Reply, Rules};
 use holdfast_wire::{KeyStatus, ProbeAnswer, Stamp};
 
+use crate::ops::kind::OperationKind;
 use crate::ops::merge::Seen;
-use crate::ops::operation::OperationKind;
 use crate::ops::request::RequestKind;
 
 /// The phase of a key's current attempt.

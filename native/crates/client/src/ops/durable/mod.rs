@@ -5,6 +5,7 @@
 //! them, or passes the key to the ordinary read path with the nodes that have the newest block. An
 //! attempt that fails for a transient reason is followed by another with a new stamp.
 
+pub(crate) mod call;
 mod digest;
 mod key;
 mod probe;
@@ -14,19 +15,19 @@ mod write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use holdfast_quorum::Rules;
 use holdfast_wire::{KeyStatus, Stamp};
 
+use call::DurableCall;
 pub(crate) use digest::digests;
 use key::{DurableKey, Phase};
 use send::Outbox;
 
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::operation::{OperationKind, Running};
+use crate::ops::batches::Target;
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::Running;
 use crate::ops::request::{Request, RequestKind, status_of_refusal};
-use crate::ops::routing::Target;
-use crate::{Keys, Numbered};
 
 /// How often an operation checks whether to continue without nodes that have not responded.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -37,46 +38,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const UNREACHABLE_ATTEMPTS_MAX: u8 = 12;
 /// The limit on attempts in which a get finds the block but then fails to read it.
 const READ_ATTEMPTS_MAX: u8 = 8;
-
-/// The extra state that a [`Running`] operation has on a durable space.
-pub(crate) struct DurableCall {
-    rules: Rules,
-    keys: Vec<DurableKey>,
-    /// For a put, the content hash of each block.
-    digests: Vec<u32>,
-    /// For a put, how many more blocks each node can store, and the status with which it refuses
-    /// further ones. A block is not sent at all if too few of its owners have room.
-    rooms: Numbered<u64, (u32, KeyStatus)>,
-}
-
-impl DurableCall {
-    pub(crate) fn new(rules: Rules, named: Keys<'_>, digests: Vec<u32>) -> Box<Self> {
-        let mut keys: Vec<_> = (0..named.len()).map(|_| DurableKey::default()).collect();
-        for (at, key) in keys.iter_mut().enumerate() {
-            key.is_garbage = matches!(named, Keys::Garbage(_));
-            if let Keys::Seen(_, stamps) = named {
-                key.seen_stamp = Some(stamps.get(at).copied().unwrap_or_default());
-            }
-        }
-        Box::new(Self {
-            rules,
-            keys,
-            digests,
-            rooms: Numbered::default(),
-        })
-    }
-
-    /// Whether the key has been passed to the ordinary read path.
-    pub(crate) fn is_reading(&self, key: u32) -> bool {
-        self.keys[key as usize].phase == Phase::Reading
-    }
-
-    /// Like [`crate::ClusterMap::candidate`], but over the holders of the key's newest block.
-    pub(crate) fn source(&self, key: u32, ordinal: usize) -> Option<Option<u64>> {
-        let asked = self.keys[key as usize].asked.get(ordinal)?;
-        Some(asked.is_source.then_some(asked.node))
-    }
-}
 
 /// Runs the attempts of durable operations, and issues their stamps.
 #[derive(Default)]

@@ -9,9 +9,10 @@ use holdfast_wire::{Content, KeyStatus, Stamp};
 use super::key::{Asked, DurableKey, Phase};
 use super::send::Outbox;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::operation::{OperationKind, Running};
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::Running;
 use crate::ops::request::RequestKind;
-use crate::stripe::StripeKey;
+use crate::stripe::key::StripeKey;
 
 /// How long a read that has a majority waits for the other holders. An unacknowledged write may be
 /// on only some holders, so readers agree about it only if they get the responses of all.

@@ -3,11 +3,11 @@
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
 use holdfast_wire::{PROBE_MISSED, PROBE_OUTDATED, Stamp};
 
-use crate::Numbered;
 use crate::connection::pool::ConnectionPool;
+use crate::numbered::Numbered;
+use crate::ops::batches::Target;
 use crate::ops::operation::Running;
 use crate::ops::request::{Request, RequestKind};
-use crate::ops::routing::Target;
 
 /// Collects the requests that one step of several keys produces.
 #[derive(Default)]

@@ -7,8 +7,9 @@ use holdfast_wire::{KeyStatus, Record};
 
 use super::key::{Asked, DurableKey, Phase};
 use super::send::Outbox;
-use crate::Numbered;
-use crate::ops::operation::{OperationKind, Running};
+use crate::numbered::Numbered;
+use crate::ops::kind::OperationKind;
+use crate::ops::operation::Running;
 use crate::ops::request::RequestKind;
 
 /// The minimum time that a phase waits for the remaining nodes after it has its quorum.

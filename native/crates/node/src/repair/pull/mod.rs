@@ -8,7 +8,8 @@ use holdfast_engine::{PutKey, Reservation, SpaceSpec};
 use holdfast_tiers::OldestFirst;
 use holdfast_wire::{KeyStatus, ListAnswer, ListRequest, ListedBlock, TICKET_BYTES};
 
-use crate::admission::grant::WantedBlock;
+use crate::admission::admitted_put::WantedBlock;
+use crate::repair::listing::age_ms;
 use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
 use crate::repair::rebalance_tombstones::Page;
 use crate::server::route::check_bitmap;
@@ -267,13 +268,5 @@ impl Pull<'_> {
             }
         }
         pulled
-    }
-}
-
-/// Returns a listed block's age as derived from its remaining TTL, or 0 if it has no TTL.
-pub(super) fn age_ms(spec: &SpaceSpec, ttl_left_ms: u64) -> u64 {
-    match ttl_left_ms {
-        0 => 0,
-        left_ms => (u64::from(spec.ttl_s) * 1000).saturating_sub(left_ms),
     }
 }

@@ -11,11 +11,11 @@ use holdfast_tiers::ReservedBlock;
 use holdfast_wire::{BlockId, KeyStatus, TICKET_BYTES};
 
 use super::chunk::make_chunk;
-use super::plan::{Lost, Source};
-use super::{Rebuilt, SurveyedSpace};
-use crate::durable::reserve_over;
+use super::plan::{Lost, Source, SurveyedSpace};
+use super::request::Rebuilt;
+use crate::durable::put::reserve_over;
+use crate::repair::listing::age_ms;
 use crate::repair::peer_connection::{Peer, PeerConnection, PeerError};
-use crate::repair::pull::age_ms;
 use crate::repair::rebalance_tombstones::Page;
 use crate::server::shared::Shared;
 

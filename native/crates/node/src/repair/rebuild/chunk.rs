@@ -2,8 +2,7 @@
 
 use holdfast_erasure::{Decoder, Place, PresentShard, SHARD_TAIL_BYTES, ShardTail, Workspace};
 
-use super::SurveyedSpace;
-use super::plan::Lost;
+use super::plan::{Lost, SurveyedSpace};
 
 /// Fills `chunk` from the sources that were read. A replica is simply copied. For an erasure-coded
 /// block, it decodes a shard that no owner has, and verifies the block's checksum. Returns the

@@ -5,18 +5,38 @@ use std::collections::{BTreeMap, HashSet};
 use holdfast_engine::SpaceSpec;
 use holdfast_wire::{BlockId, ListRequest, ListedBlock, bitmap_get, bitmap_set, group_of};
 
-use super::plan::Lost;
+use super::plan::{Lost, Plan, SurveyedSpace};
+use super::request::{SurveyRequest, Surveyed};
 use super::row::{Action, Holding, Rules, judge};
-use super::{State, SurveyRequest, Surveyed, SurveyedSpace};
-use crate::repair::delete_log::{Gap, drop_writes};
+use crate::repair::delete_log::Gap;
+use crate::repair::delete_log::apply::drop_writes;
+use crate::repair::listing::listed;
 use crate::repair::peer_connection::{PeerConnection, PeerError};
-use crate::requests::listed;
 use crate::server::shared::Shared;
 
 /// The most chunks that are compared at once (about 50 MB), unless a single group has more.
 const HOLDINGS_MAX: usize = 1 << 20;
 /// The blocks per list page. The listing node's engine is locked while it fills a page.
 const PAGE_BLOCKS: u32 = 4096;
+
+/// What surveys keep between their calls.
+pub(super) struct State {
+    pub(super) plan: Plan,
+    /// Groups that one call of a survey looks at.
+    groups_at_once: usize,
+    /// The peers whose delete logs this node read with a gap. Cleared at the end of a survey.
+    pub(super) doubtful: Vec<(u64, Gap)>,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self {
+            plan: Plan::default(),
+            groups_at_once: usize::MAX,
+            doubtful: Vec::new(),
+        }
+    }
+}
 
 /// One survey step, which lists the cache blocks of some groups on all their owners.
 pub(super) struct Survey<'a> {

@@ -24,7 +24,8 @@ use polling::Polling;
 
 use crate::admission::cost::Work;
 use crate::admission::scheduler::{Quantum, Scheduler};
-use crate::connection::{Connection, Context, Scratch, Turn};
+use crate::connection::context::{Context, Scratch};
+use crate::connection::{Connection, Turn};
 use crate::metrics::traffic::key_counts;
 use crate::rdma::{DEVICES_MAX, DeviceContexts};
 use crate::server::inbox::{Inbox, WAKER};
