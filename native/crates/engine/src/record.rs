@@ -1,3 +1,10 @@
+//! The record of one slot, and its states.
+//!
+//! Invariants:
+//! - A slot begins as `Writing`, which readers do not see. Once committed, it is `Pinned` while it
+//!   has readers or a timed pin.
+//! - A `Doomed` slot is not in the index. It is freed only when its last holder releases it.
+
 use std::mem::size_of;
 
 use crate::BlockId;

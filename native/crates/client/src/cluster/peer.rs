@@ -1,4 +1,10 @@
 //! The client's record of one data node: health, transport and counters.
+//!
+//! Invariants:
+//! - A node is usable only while the map lists it as up and its health is `Good`.
+//! - A failed node becomes `Good` again only by a handshake, or by a map in which it has restarted,
+//!   moved or come back up.
+//! - The pause before a reconnect doubles with each consecutive failure, up to its limit.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -1,5 +1,9 @@
 //! A connection's RDMA queue pair. After one successful round trip, it carries gets and puts as
 //! messages. Other requests, and those that do not fit in a message, use the stream.
+//!
+//! Invariants:
+//! - A connection has at most one queue pair. It is created, accepted by the node and then ready.
+//! - Regions that were offered for an earlier queue pair are forgotten when the next is accepted.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

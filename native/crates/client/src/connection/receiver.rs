@@ -1,4 +1,9 @@
 //! The receiving half of a connection, which splits the stream into frames and payload.
+//!
+//! Invariants:
+//! - No frame is parsed until the payload of the previous one has been received or discarded.
+//! - After [`Receiver::divert`], the rest of a payload is discarded, and never reaches the caller's
+//!   memory.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,4 +1,9 @@
 //! A range of the caller's memory, with its use count and RDMA registrations.
+//!
+//! Invariants:
+//! - A closing region accepts no new operation, even if the close has timed out.
+//! - A close releases the memory only after all operations and RDMA registrations have ended.
+//! - A forked child never ends the registrations of its parent.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Once;

@@ -1,4 +1,10 @@
 //! The state and the result of one operation.
+//!
+//! Invariants:
+//! - A key's status is final once it is decided. `undecided` counts the other keys.
+//! - An operation is complete only when no key is undecided or deferred, and no thread copies for
+//!   it.
+//! - The result is set once.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};

@@ -1,5 +1,12 @@
 //! The threads that drive I/O. A thread that waits for its operation drives all operations. A
 //! background thread drives those that no thread waits for.
+//!
+//! Invariants:
+//! - At most one thread waits in the poller, and it does not hold the lock meanwhile.
+//! - A caller that stops driving hands over to a waiting thread, or else to the background thread.
+//! - Copies and decodes run without the lock, and a cancel waits for the step in progress.
+//! - There is at most one background thread. It starts with a call, and ends when the client
+//!   closes.
 
 use std::sync::Arc;
 use std::thread;

@@ -1,3 +1,9 @@
+//! The progress of one striped key: each slot is free, awaits a response, or holds a chunk.
+//!
+//! Invariants:
+//! - Only a slot that awaits a response is slow, and its chunk still counts if it arrives.
+//! - A retry forgets who was asked, but not which chunks are held or were stored.
+
 /// The state of one key's chunks, as bitmaps.
 ///
 /// A *slot* is one of the k + m memory locations for the key's chunks. A *candidate* is a node to

@@ -1,4 +1,10 @@
 //! The pure Raft core: one member of one group.
+//!
+//! Invariants:
+//! - At most one batch of effects is outstanding, and no input is accepted until it is confirmed.
+//! - The applied index never moves back, never passes what was handed out, and never skips a
+//!   configuration change that has not been applied.
+//! - A core that has stopped stays stopped.
 
 mod membership;
 mod output;

@@ -1,3 +1,10 @@
+//! Puts: a batch reserves its slots in steps, between which the lock is released.
+//!
+//! Invariants:
+//! - Keys are decided in order, and `results` has one entry for each that is decided.
+//! - A put takes at most `STEPS_MAX` steps.
+//! - Clearing an extent and copying blocks are left to the caller, who does them without the lock.
+
 use std::collections::HashSet;
 
 use super::drain::Claim;

@@ -1,3 +1,10 @@
+//! Frees one flash segment at a time: reads its footer, moves its live records, and wipes it.
+//!
+//! Invariants:
+//! - A segment is wiped only when its moves have settled, and it has no live block and no reader.
+//! - A live durable block is never dropped to free a segment. The segment is kept instead.
+//! - A segment is also kept if it has a tombstone that is still needed and could not be moved.
+
 use std::io;
 
 use super::Log;

@@ -1,3 +1,11 @@
+//! The writer of one open flash segment, with its batches that are not yet synced.
+//!
+//! Invariants:
+//! - Every batch leaves room for the footer.
+//! - Batches count as synced only in order, and a sync covers only writes that had completed when
+//!   it began.
+//! - The footer is written only after all batches are synced, and never to a `Broken` segment.
+
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -1,5 +1,9 @@
 //! The state behind the store's lock: index, segments, queues and counters. This code never touches
 //! payload bytes and never blocks.
+//!
+//! Invariants:
+//! - [`Health`] only gets worse while the store is open, from `Serving` to `Failed` or `Lost`.
+//! - Only a store that is `Serving` starts writes.
 
 mod aging;
 mod append;

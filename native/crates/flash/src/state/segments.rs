@@ -1,3 +1,11 @@
+//! The life cycle of flash segments: `Free`, `Open`, `Closed`, `Reclaiming`, `Wiping`, and `Free`
+//! again. Failed I/O leads to `Broken` or `Retired`.
+//!
+//! Invariants:
+//! - Each segment that is opened gets a sequence number above all earlier ones.
+//! - A segment becomes `Free` only without live pages and readers, and after its wipe is synced.
+//! - The totals for each kind are the sums over the segments of that kind.
+
 use std::collections::BTreeMap;
 
 use super::of_kind;

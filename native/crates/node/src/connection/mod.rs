@@ -1,3 +1,11 @@
+//! One peer's connection, which goes from `Handshake` through `Open` to `Closing`, and never back.
+//!
+//! Invariants:
+//! - Only a hello is handled before the connection is `Open`, and nothing once it is `Closing`.
+//! - Payload is read only for a put that has a grant. No frame is parsed until it is complete.
+//! - A peer with more than `REQUESTS_IN_FLIGHT_MAX` unanswered requests is disconnected.
+//! - `Closing` drops the requests in progress. It and `Handshake` both have a deadline.
+
 use std::io;
 
 use holdfast_transport::{Family, LowWater, Stream};

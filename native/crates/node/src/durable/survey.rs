@@ -3,6 +3,11 @@
 //! Nodes list records in the order of their keys, so the pass merges their pages. Every node is
 //! asked, and not only the holders: a tombstone may be forgotten only when no node at all still has
 //! the block, or that node would bring it back if the group ever returned to it.
+//!
+//! Invariants:
+//! - A key is judged only when the page of every node that responded covers it.
+//! - A peer that fails once stays `Unheard` for the rest of the pass.
+//! - A node counts with the weakest trust that any of its pages has reported.
 
 use std::collections::HashSet;
 

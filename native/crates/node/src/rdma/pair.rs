@@ -1,4 +1,9 @@
 //! A client's queue pair: its received messages and its outstanding work requests.
+//!
+//! Invariants:
+//! - Jobs are posted in order, and a job's response follows its blocks.
+//! - At most `WORK_MAX` work requests are outstanding: those that have `begun` but not `ended`.
+//! - A failure is final. No message is handed out after it.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,6 +1,10 @@
 //! The TLS state of one stream. It preserves the behaviour of a nonblocking socket, on which
 //! edge-triggered callers rely: a short read means that nothing is left to read, and a short write
 //! that the socket is full.
+//!
+//! Invariants:
+//! - No plaintext is sent before the handshake has ended. Until then it is gathered.
+//! - A failure of TLS is final.
 
 use std::io::{self, IoSliceMut};
 use std::os::fd::RawFd;

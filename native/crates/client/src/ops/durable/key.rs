@@ -1,4 +1,10 @@
 //! The state of one durable key during an operation. This module does no I/O.
+//!
+//! Invariants:
+//! - An attempt goes from `Probing` to `Writing` or `Reading`, and ends in `Idle`.
+//! - `asked` has one entry for each of the attempt's `holders`. A response that is outstanding when
+//!   its phase ends counts as timed out.
+//! - A put that is interrupted while it is `Writing` has the status `Unknown`.
 
 use std::time::Instant;
 
