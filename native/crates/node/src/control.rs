@@ -2,7 +2,7 @@
 
 use holdfast_qos::Flow;
 use holdfast_transport::{TlsClient, TlsServer};
-use holdfast_wire::{Stamp, SyncState};
+use holdfast_wire::SyncState;
 
 use crate::{Demand, Denial, Node, QosSettings};
 
@@ -66,13 +66,9 @@ impl Node {
     }
 
     /// Refuses durable writes under maps older than the one that this process joined with. This
-    /// upholds the promises of an earlier process, which were only kept in memory.
-    ///
-    /// Below feature level 7, the epoch can stay the same when a node joins. The old promises then
-    /// hold only because stamps are based on the clock, and stamps up to the current time are
-    /// refused.
+    /// upholds the promises of an earlier process, which were only kept in memory, because every
+    /// join raises the epoch.
     pub fn set_first_epoch(&self, epoch: u64) {
-        self.shared.promises.raise_floor(Stamp::now(epoch));
         self.shared.trust.set_first_epoch(epoch);
     }
 }

@@ -36,8 +36,6 @@ struct SpacePromises {
 
 #[derive(Default)]
 struct Table {
-    /// Only stamps above this one may be promised in any space.
-    floor: Stamp,
     spaces: HashMap<u32, SpacePromises>,
     /// Keys of which other nodes may have newer records.
     suspects: Vec<RecordKey>,
@@ -83,9 +81,7 @@ impl Promises {
         let mut table = self.0.lock();
         let records = records()?;
         table.make_room(ids.len());
-        let floor = table.floor;
         let promises = table.spaces.entry(space).or_default();
-        promises.floor = promises.floor.max(floor);
         let mut highest = Stamp::ZERO;
         let grant = |(id, record): (&BlockId, Record)| {
             let promised = promises.open.get(id).map(|promise| promise.stamp);
@@ -121,12 +117,6 @@ impl Promises {
         let open = &mut table.spaces.get_mut(&space)?.open;
         open.get(id).filter(|promise| promise.stamp.tag() == tag)?;
         open.remove(id).map(|promise| promise.stamp)
-    }
-
-    /// Stops promising stamps up to and including `stamp`, in all spaces.
-    pub(crate) fn raise_floor(&self, stamp: Stamp) {
-        let mut table = self.0.lock();
-        table.floor = table.floor.max(stamp);
     }
 
     /// Keeps the stamps of tombstones that are about to be forgotten from being promised again.
