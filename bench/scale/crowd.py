@@ -37,6 +37,7 @@ from holdfast_kvstore.settings.addresses import split_address
 from holdfast_metanode.server.listener import raise_descriptor_limit
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.members_pb2 import Witness
 
 _SAMPLE_S = 20
 _TIMEOUT_S = 900
@@ -139,9 +140,10 @@ async def _node(address: str, secret: Secret, number: int) -> AsyncIterator[int]
     """Joins, and yields its id then and after each heartbeat. Nobody connects to it."""
     caller, signed = await Caller.connect(address), _signed(secret)
     join = meta.JoinRequest(incarnation=1, tcp_address=f"127.1.{number >> 8}.{number & 255}:1")
+    join.witness.SetInParent()
     join.host, join.rack, join.weight = f"host-{number}", f"rack-{number % 25}", 1
     joined = meta.JoinReply.FromString(await caller.call("Membership/Join", join, signed))
-    heartbeat = meta.HeartbeatRequest(id=joined.id, incarnation=1)
+    heartbeat = meta.HeartbeatRequest(id=joined.id, witness=Witness(), incarnation=1)
     while True:
         yield joined.id
         await asyncio.sleep(joined.heartbeat_interval_ms / 1000)
@@ -181,7 +183,7 @@ async def _run_followers(
     headers = {"holdfast-tenant": local.tenant, "holdfast-key": local.key}
     first, named = await Caller.connect(local.address), ns.VolumeRequest(name=volume.name)
     info = ns.VolumeRecord.FromString(await first.call("Namespace/DescribeVolume", named, headers))
-    request = ns.ReadBatch(wait_ms=30_000)
+    request = ns.ReadBatch(wait_ms=30_000, knows_fitted=True)
     request.operations.add(kind=ns.ReadOperation.CHANGES, volume=info.id, position=info.position)
 
     async def follow(caller: Caller) -> None:

@@ -7,6 +7,7 @@ from bench.cpu import cpu_seconds
 from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.members_pb2 import Witness
 
 _HEARTBEATS = 1_000
 _FILES = 4_096
@@ -20,7 +21,9 @@ def leader_costs() -> dict[str, float]:
     with holdfast.local(arena_mib=64) as local, local.connect() as cluster:
         member, node = local.members[0], local.admin.status().nodes[0]
         client = MembershipClient([local.address], load_secret(f"file:{local.secret_path}"))
-        request = meta.HeartbeatRequest(id=node.id, incarnation=node.incarnation, load=node.load)
+        request = meta.HeartbeatRequest(
+            id=node.id, witness=Witness(), incarnation=node.incarnation, load=node.load
+        )
         before_s = cpu_seconds(member.pid)
         for _ in range(_HEARTBEATS):
             client.heartbeat(request, _DEADLINE_MS)

@@ -43,6 +43,7 @@ from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.tickets import is_restricted
+from holdfast_kvstore.upgrade import check_cluster_level
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.namespace_pb2 import AccessKeyRequest
 
@@ -96,8 +97,6 @@ class Session:
         self._lock = Lock()
         self._bindings: dict[int, SpaceBinding] = {}
         self._map_places = 0
-        self.level = 0
-        """The cluster's feature level, as of the last map."""
         self.last_map = pb.MapReply()
         """The last map that was installed, as the base of deltas."""
         self._closed = False
@@ -290,8 +289,9 @@ class Session:
         if not reply.map:
             return
         value = decode_map(reply.map)
+        check_cluster_level(value.level)
         install_map(self.native, value)
-        self.last_map, self.level = reply, value.level
+        self.last_map = reply
         self._map_places = int((value.owners != HOLE).sum(axis=1).max())
 
     def observe(self, reasons: Mapping[str, int]) -> None:

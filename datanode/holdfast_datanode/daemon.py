@@ -57,6 +57,7 @@ from holdfast_kvstore.security.master_keys import load_master_keys
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_kvstore.security.tls_files import is_unknown_issuer, read_certificates
 from holdfast_kvstore.settings.addresses import TLS_SCHEME, split_address
+from holdfast_kvstore.upgrade import check_cluster_level
 from holdfast_native import Node
 
 _log = structlog.get_logger(__name__)
@@ -371,6 +372,8 @@ class DataNode:
                     "no metadata member sent the cluster map within "
                     f"{self._config.join_deadline_s} s: check {', '.join(self._config.members)}"
                 )
+        assert view.map is not None
+        check_cluster_level(view.map.level)
 
     def _start_metrics(
         self, parts: ExitStack, node: Node, view: View, membership: Membership

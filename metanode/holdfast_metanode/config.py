@@ -232,7 +232,7 @@ class TlsSection(ConfigSection):
     """With `[tls]`: this node's PEM certificate. Its names must cover `advertise`."""
     key: Path
     """With `[tls]`: the certificate's PEM private key."""
-    authority: Path = Field(validation_alias="ca_file")
+    ca_file: Path
     """With `[tls]`: PEM certificate of the CA that signed all members' certificates."""
 
 
@@ -323,7 +323,7 @@ class MetanodeConfig(ConfigSection):
 
     @property
     def nodes_ca_file(self) -> Path | None:
-        return self.nodes.ca_file or (self.tls.authority if self.tls else None)
+        return self.nodes.ca_file or (self.tls.ca_file if self.tls else None)
 
     @property
     def reached_at(self) -> str:
@@ -357,21 +357,18 @@ def load_config(path: Path) -> MetanodeConfig:
         ("member", "ready_file", resolve_path),
         ("nodes", "ca_file", resolve_path),
         ("backup", "directory", resolve_path),
+        ("tls", "certificate", resolve_path),
+        ("tls", "key", resolve_path),
+        ("tls", "ca_file", resolve_path),
     ):
         if (text := _text_of(values, section, field)) is not None:
             values[section][field] = resolve(path, text)
     resolve_key_paths(path, values)
     _resolve_issuer_paths(path, values.get("identity"))
-    # Earlier releases resolved these paths against the working directory.
-    for section, field, marker in (
-        ("member", "data", IDENTITY_FILE),
-        ("tls", "certificate", ""),
-        ("tls", "key", ""),
-        ("tls", "ca_file", ""),
-    ):
-        if (text := _text_of(values, section, field)) is not None:
-            name = f"{section}.{field}"
-            values[section][field] = resolve_moved_path(path, name, text, Path(), marker)
+    if (text := _text_of(values, "member", "data")) is not None:
+        # Release 0.1.0 resolved it against the working directory.
+        data = resolve_moved_path(path, "member.data", text, Path(), IDENTITY_FILE)
+        values["member"]["data"] = data
     return parse_config(values, str(path))
 
 

@@ -77,6 +77,7 @@ from holdfast_metanode.server.listener import raise_descriptor_limit
 from holdfast_metanode.server.server import Server
 from holdfast_metanode.services.calls.key_uses import KeyUses
 from holdfast_metanode.services.operators.activity import record_history
+from holdfast_metanode.upgrade.steps import Migration
 from holdfast_native import EncryptionKey, NativeError, RaftConfig, RaftLog, RaftLogInUseError
 from holdfast_proto.members_pb2 import MemberReport
 
@@ -109,7 +110,7 @@ class Metanode:
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[None] = self._loop.create_future()
         self._tasks: list[asyncio.Task[None]] = []
-        identity.claim(config.member.data, config.member.id, self._secret)
+        identity.claim(config.member.data, config.member.id)
         self._data_key = data_key = unlock(config)
         self._peer_addresses = PeerAddresses(
             {m.id: m.address for m in config.cluster.initial_members}
@@ -240,8 +241,8 @@ class Metanode:
     async def start(self) -> None:
         """Starts the server and all jobs. Raises FailedPrecondition if it cannot listen."""
         member = self._context()
-        gate = TenantGate(member)
-        self._server = Server(member, self._tls, self._requests, self._key_uses, gate)
+        gate, migration = TenantGate(member), Migration(member)
+        self._server = Server(member, self._tls, self._requests, self._key_uses, gate, migration)
         self.address = self._server.address
         collector, publisher = Collector(member), EventPublisher(member)
         self._metrics = self._serve_metrics(member, ChainMap(publisher.counts, collector.counts))
@@ -256,24 +257,11 @@ class Metanode:
         self._spawn(enrollment.run())
         self._spawn(Survey(member, self._channels).run())
         self._spawn(watch_health(member))
-        self._spawn(gate.run())
         self._spawn(member.leadership.run(member.jobs))
         self._spawn(Reconciler(member, member.leadership, self.address).run())
-        self._audit_writer = AuditWriter(member, self._channels)
-        self._spawn(self._audit_writer.run())
-        self._spawn(collector.run())
-        self._spawn(Scanner(member).run())
-        self._spawn(BackupSchedule(member).run())
-        self._spawn(ExportWatch(member).run())
-        self._spawn(log_flash_marks(member))
-        self._spawn(publisher.run())
-        self._spawn(SiteJobs(member).run())
-        self._spawn(RecallTimer(member).run())
-        self._spawn(record_history(member))
-        self._spawn(self._key_uses.run(member, self._channels))
         self._spawn(Registrar(join_client, member, self.address).run())
-        self._spawn(exchange_demand(member, self._channels))
-        self._spawn(Comparison(member, self._channels, self._repaired).run())
+        self._spawn(migration.run())
+        self._spawn(self._start_jobs(member, migration, gate, collector, publisher))
         if self._store.damage:
             report_damage(member, self._store.damage)
         self._spawn(self._server.run())
@@ -283,6 +271,25 @@ class Metanode:
         )
         if self._config.member.ready_file is not None:
             _write_whole(self._config.member.ready_file, f"{self.address}\n")
+
+    async def _start_jobs(
+        self,
+        member: MemberContext,
+        migration: Migration,
+        *jobs: TenantGate | Collector | EventPublisher,
+    ) -> None:
+        """Starts the jobs that rely on the rules of a cluster that serves."""
+        await migration.has_level.wait()
+        self._audit_writer = AuditWriter(member, self._channels)
+        for job in (*jobs, self._audit_writer):
+            self._spawn(job.run())
+        for kind in (Scanner, BackupSchedule, ExportWatch, SiteJobs, RecallTimer):
+            self._spawn(kind(member).run())
+        self._spawn(log_flash_marks(member))
+        self._spawn(record_history(member))
+        self._spawn(self._key_uses.run(member, self._channels))
+        self._spawn(exchange_demand(member, self._channels))
+        self._spawn(Comparison(member, self._channels, self._repaired).run())
 
     def _context(self) -> MemberContext:
         config = self._config

@@ -11,11 +11,9 @@ import structlog
 
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.runtime.files import replace_file, sync
-from holdfast_kvstore.security.secret import UPGRADE_GUIDE, Secret
 
 _LOG = structlog.get_logger("identity")
 IDENTITY_FILE = "member.json"
-_SKIPS_COMMENTS = "skips_secret_comments"
 _WRAPPED_KEY = "wrapped_data_key"
 _VERSION = 1
 _ENCRYPTED_VERSION = 2
@@ -23,13 +21,8 @@ _ENCRYPTED_VERSION = 2
 _OTHERS = 0o077
 
 
-def claim(folder: Path, member_id: int, secret: Secret | None = None) -> None:
-    """Marks `folder` as this member's, and checks `secret` after an upgrade.
-
-    Raises ConfigInvalid if the folder is another member's. Also raises it if an earlier release
-    last used the folder and parsed the secret file differently. The member would then sign with
-    another secret than its peers.
-    """
+def claim(folder: Path, member_id: int) -> None:
+    """Marks `folder` as this member's. Raises ConfigInvalid if it is another member's."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except (FileExistsError, NotADirectoryError, PermissionError) as error:
@@ -37,15 +30,9 @@ def claim(folder: Path, member_id: int, secret: Secret | None = None) -> None:
     _close_to_others(folder)
     path = folder / IDENTITY_FILE
     if path.exists():
-        if _read(path, member_id).get(_SKIPS_COMMENTS) or secret is None:
-            return
-        if secret.differs_from_first_line:
-            raise ConfigInvalid(
-                f"cluster.secret {secret.origin} starts with a comment or a byte order mark, which "
-                "the earlier release signed requests with. This release does not, so the two would "
-                f"refuse each other. Remove it from the file on every machine: {UPGRADE_GUIDE}"
-            )
-    _write(path, {"version": _VERSION, "member_id": member_id, _SKIPS_COMMENTS: True})
+        _read(path, member_id)
+    else:
+        _write(path, {"version": _VERSION, "member_id": member_id})
 
 
 def read_wrapped_key(folder: Path, member_id: int) -> bytes | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import subprocess
@@ -23,7 +22,6 @@ from tests.chaos.certificate import write_self_signed
 from tests.support.metanode.member_processes import Members
 from tests.support.patience import PATIENT
 from tests.support.processes import run_command
-from tests.support.secure_clusters import exactly
 
 DATA_NODE = """data_directory = "state"
 members = ["127.0.0.1:7300"]
@@ -185,23 +183,6 @@ def test_the_ca_of_another_cluster_is_named(config: Path, tmp_path: Path) -> Non
             pytest.raises(holdfast.Unavailable, match=r"other\.pem did not sign"),
         ):
             cluster.spaces()
-
-
-@pytest.mark.process
-def test_upgrading_a_cluster_that_signed_with_a_comment(tmp_path: Path) -> None:
-    with exactly(holdfast.LocalLayout(data_nodes=0), tmp_path) as local:
-        config, secret = local.members[0].config_path, local.secret_path.read_text()
-    commented = f"# the secret of this cluster\n{secret}"
-    # The folder as an earlier release left it.
-    (config.parent / "state/member.json").write_text(json.dumps({"version": 1, "member_id": 1}))
-    local.secret_path.write_text(commented)
-    said = refusal("metanode", config, config.read_text())
-    assert "starts with a comment" in said and "Secret files with comments" in said
-    assert secret.strip() not in said
-    for text in (secret, commented):
-        local.secret_path.write_text(text)
-        with local, local.connect(timeouts=PATIENT) as cluster:
-            assert cluster.spaces() == []
 
 
 @pytest.mark.full

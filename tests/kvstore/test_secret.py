@@ -201,7 +201,7 @@ def test_a_comment_is_never_a_secret(tmp_path: Path, start: str, encoding: str) 
 def test_other_lines_are_secrets_as_they_are(tmp_path: Path, value: bytes) -> None:
     (tmp_path / "secret").write_bytes(value + b"\n")
     secret = load_secret(f"file:{tmp_path / 'secret'}")
-    assert (secret.reveal(), secret.differs_from_first_line) == (value, False)
+    assert secret.reveal() == value
 
 
 def test_a_byte_order_mark_is_not_part_of_a_secret(
@@ -210,7 +210,7 @@ def test_a_byte_order_mark_is_not_part_of_a_secret(
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "secret").write_text("0123456789abcdef\n", "utf-8-sig")
     secret = load_secret("file:~/secret")
-    assert (secret, secret.differs_from_first_line) == (SECRET, True)
+    assert secret == SECRET
 
 
 def test_a_long_file_is_never_cut_in_the_middle_of_a_secret(tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ def test_follower_names_the_leader_and_reads_what_was_just_written(three: Member
     for service, method, request in (
         ("Tenancy", "OpenSpace", meta.OpenSpaceRequest(name="new", create=True, block_bytes=1)),
         ("Admin", "CreateTenant", meta.CreateTenantRequest(name="new")),
-        ("Membership", "Heartbeat", meta.HeartbeatRequest(id=1, incarnation=1)),
+        ("Membership", "Heartbeat", meta.HeartbeatRequest(id=1, witness={}, incarnation=1)),
     ):
         with pytest.raises(NotLeader) as caught:
             client.call_at(followers[0].address, service, method, request)

@@ -11,7 +11,7 @@ import pytest
 from holdfast._meta.admin import AdminClient
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.errors import HoldfastError, InvalidArgument
-from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import meta_pb2 as meta
 from tests.support.metanode.member_processes import Member, Members, wait_until
 from tests.support.metanode.membership import SHORT_LOG, fill, members_of, spaces_at, wait_voter

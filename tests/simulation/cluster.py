@@ -7,7 +7,7 @@ from functools import partial
 
 from holdfast_metanode.commands.machine import Applied
 from holdfast_metanode.raft.requests import LeaderTransfer, MemberChange, MemberStep, Proposal
-from holdfast_metanode.state import levels
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 from tests.simulation.client import SimulatedClient
@@ -35,8 +35,6 @@ class SimulatedCluster:
     ) -> None:
         self._changing = changing
         self.operator: Operator | None = None
-        self.level = levels.VOLUMES if seed % 5 == 0 else levels.LEVEL_MAX
-        """At the lower level, the leader holds no lease and merges no writes."""
         self.world = World(seed)
         self.wires = Wires(self.world)
         self.history = History()
@@ -89,8 +87,8 @@ class SimulatedCluster:
             tenant, lambda: self._everywhere(lambda view: view.tenant_number("t") == 1)
         )
         self._propose_until(
-            records.Command(raise_level=records.RaiseLevel(level=self.level)),
-            lambda: self._everywhere(lambda view: view.cluster().level == self.level),
+            records.Command(raise_level=records.RaiseLevel(level=LEVEL_MAX)),
+            lambda: self._everywhere(lambda view: view.cluster().level == LEVEL_MAX),
         )
 
     def _propose_until(self, command: records.Command, done: Callable[[], bool]) -> None:

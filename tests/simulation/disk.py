@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from holdfast_metanode.raft.guard import PeerRecord
-from holdfast_metanode.store import MemoryDisk
 from holdfast_native import (
     RaftCompaction,
     RaftConfiguration,
@@ -15,6 +14,7 @@ from holdfast_native import (
     RaftMemoryLog,
     RaftRecovered,
 )
+from tests.support.metanode.memory_store import MemoryDisk
 
 
 class PowerLossError(Exception):

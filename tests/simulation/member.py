@@ -20,13 +20,13 @@ from holdfast_metanode.raft.requests import (
 )
 from holdfast_metanode.raft.snapshots import SnapshotLimits
 from holdfast_metanode.raft.start import recover
-from holdfast_metanode.store import MemoryStore
 from holdfast_native import RaftConfig
 from tests.simulation.disk import CrashingLog, Disk, PowerLossError
 from tests.simulation.invariants.states_equal import StatesEqual
 from tests.simulation.network import MemberNetwork, Wires
 from tests.simulation.surveys import Surveys
 from tests.simulation.world import MemberClock, World
+from tests.support.metanode.memory_store import MemoryStore
 
 TICK_MS = 50
 Applying = Callable[[int, Applied, bytes], None]

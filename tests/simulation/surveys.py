@@ -9,9 +9,9 @@ from holdfast_metanode.cluster.membership import rejoin_index
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.raft.requests import Proposal
 from holdfast_metanode.raft.start import recover
-from holdfast_metanode.store import MemoryStore
 from holdfast_proto import command_pb2 as records
 from tests.simulation.disk import Disk
+from tests.support.metanode.memory_store import MemoryStore
 
 _INTERVAL_MS, _EMPTY_INTERVAL_MS = 500, 100
 _NO_CHANGE = records.Command(version=1, raise_level=records.RaiseLevel(level=1)).SerializeToString()

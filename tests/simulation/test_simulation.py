@@ -11,7 +11,6 @@ import pytest
 
 from holdfast_kvstore.errors import HoldfastError, InvalidArgument
 from holdfast_metanode.raft.requests import Proposal
-from holdfast_metanode.state import levels
 from tests.simulation.client import NAMES
 from tests.simulation.cluster import SimulatedCluster
 from tests.simulation.invariants.acknowledged_kept import check_acknowledged_kept
@@ -36,8 +35,6 @@ def test_members_under_faults(run: int) -> None:
     check_linearizable(cluster.history, NAMES)
     answered = len(cluster.history.operations) - cluster.history.unanswered
     assert answered >= 20, f"only {answered} operations were answered: nothing was tested"
-    has_leased = any(member.leased_reads for member in cluster.members)
-    assert cluster.level == levels.LEVEL_MAX or not has_leased
 
 
 def test_same_seed_same_history() -> None:

@@ -18,6 +18,7 @@ from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.security.secret import load_secret
+from holdfast_kvstore.version import VERSION
 from holdfast_proto import meta_pb2 as pb
 from tests.support.processes import ExecutedDaemon
 
@@ -106,9 +107,12 @@ class ReleaseCluster:
         if not self.key_file.exists():
             write_private(self.key_file, self.admin.create_tenant("load").api_key)
 
-    def stop(self) -> None:
+    def kill(self) -> None:
         for daemon in self.daemons:
             daemon.kill()
+
+    def stop(self) -> None:
+        self.kill()
         self.admin.close()
 
     def upgrade(self, daemon: ExecutedDaemon) -> None:
@@ -123,7 +127,9 @@ class ReleaseCluster:
                 return False
             if daemon in self.data_nodes:
                 nodes = self.admin.list_nodes().nodes
-                return any(node.host == daemon.name and node.load.ticket_version for node in nodes)
+                return any(
+                    node.host == daemon.name and node.load.version == VERSION for node in nodes
+                )
             address = self.members[self.metadata_nodes.index(daemon)]
             return _is_listening(address)
 

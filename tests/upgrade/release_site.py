@@ -1,4 +1,4 @@
-"""A local cluster whose daemons run 0.3.0 until they are upgraded."""
+"""A local cluster whose daemons run 0.4.0 until they are upgraded."""
 
 import tomllib
 
@@ -17,7 +17,7 @@ class ReleaseSite(holdfast.LocalCluster):
         settings.pop("temporary", None)
         config.write_text(tomli_w.dumps(settings))
         daemon = ExecutedDaemon(name, module, config, self.directory / f"{name}.log")
-        daemon.launcher = as_release("b771c80f")
+        daemon.launcher = as_release("5eaaf4c0")
         return daemon
 
     def _start_gateways(self, say):

@@ -1,4 +1,4 @@
-"""Daemons of each release are upgraded one at a time, under the load of old and new clients.
+"""Daemons of 0.4.0 are upgraded one at a time, under the load of old and new clients.
 
 `make build/release-COMMIT.stamp` builds a release from the repository's history.
 """
@@ -13,7 +13,9 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.upgrade import LEVEL_MIN
 from holdfast_kvstore.version import VERSION
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from tests.support.client.blocks import check_blocks
 from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents
@@ -36,14 +38,6 @@ def connect(cluster, key=None):
     return holdfast.connect(cluster.members, tenant="load", key=key, timeouts=PATIENT)
 
 
-def check_refused(cluster, error, message):
-    with connect(cluster) as client:
-        with pytest.raises(error, match=message):
-            client.volume("early", create=True)
-        with pytest.raises(error, match=message):
-            client.keys.create()
-
-
 def wait_for_versions(cluster, of_data_nodes):
     def are_shown():
         found = cluster.admin.status()
@@ -53,9 +47,15 @@ def wait_for_versions(cluster, of_data_nodes):
     wait_for("the versions in the status", are_shown, DEADLINE_S)
 
 
+def raise_level(cluster):
+    assert cluster.admin.status().level == LEVEL_MIN
+    wait_for("the levels", lambda: cluster.admin.status().level_max == LEVEL_MAX, DEADLINE_S)
+    cluster.admin.raise_level(LEVEL_MAX)
+
+
 def test_rolling_upgrade_under_load(tmp_path):
     with ExitStack() as stack:
-        cluster = ReleaseCluster(tmp_path, "4c698ed")
+        cluster = ReleaseCluster(tmp_path, "5eaaf4c0")
         stack.callback(cluster.stop)
         cluster.start()
         loads = []
@@ -64,21 +64,11 @@ def test_rolling_upgrade_under_load(tmp_path):
             stack.callback(loads[-1].process.kill)
             loads[-1].wait_for_progress()
         assert [runs_release(load.process.pid) for load in loads] == [True, False]
-
-        def upgrade(daemons):
-            for daemon in daemons:
-                cluster.upgrade(daemon)
-                for load in loads:
-                    load.wait_for_progress()
-
-        check_refused(cluster, holdfast.VersionSkew, "volumes on the metadata nodes.*upgrade")
-        upgrade(cluster.metadata_nodes)
-        upgrade(cluster.data_nodes[:-1])
-        check_refused(cluster, holdfast.FailedPrecondition, r"\(data-3\) .* earlier release")
-        upgrade(cluster.data_nodes[-1:])
-        check_refused(cluster, holdfast.FailedPrecondition, "level 8.*holdfast member raise-level")
-        wait_for("the report of level 8", lambda: cluster.admin.status().level_max >= 8, DEADLINE_S)
-        cluster.admin.raise_level(cluster.admin.status().level_max)
+        for daemon in cluster.daemons:
+            cluster.upgrade(daemon)
+            for load in loads:
+                load.wait_for_progress()
+        raise_level(cluster)
 
         use_volumes(lambda key=None: connect(cluster, key))
         for load in loads:
@@ -116,19 +106,11 @@ def test_cached_blocks_of_the_last_release_are_found_throughout(tmp_path):
                 check_blocks(space, 0, 300)
 
 
-@pytest.mark.parametrize(
-    ("commit", "version", "level"),
-    [("9e920c5d", "", 8), ("b771c80f", "0.3.0", 9)],
-)
-def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path, commit, version, level):
+def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path):
     with ExitStack() as stack:
-        cluster = ReleaseCluster(tmp_path, commit)
+        cluster = ReleaseCluster(tmp_path, "5eaaf4c0")
         stack.callback(cluster.stop)
         cluster.start()
-        assert cluster.admin.status().level == level
-        with connect(cluster) as client:
-            client.volume("stars", create=True).batch.put({"public/*a": b"1", "public/a": b"2"})
-            with_star = client.keys.create(prefixes=["public/*"])
         loads = {}
         for name in ("old", "new"):
             loads[name] = Load(name, cluster, is_release=name == "old", program="volume_load")
@@ -146,11 +128,10 @@ def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path, commit, vers
                 cluster.admin.transfer_leader(leader)
                 wait_for_progress()
         for upgraded, daemon in enumerate(cluster.data_nodes):
-            wait_for_versions(cluster, [VERSION] * upgraded + [version] * (3 - upgraded))
+            wait_for_versions(cluster, [VERSION] * upgraded + ["0.4.0"] * (3 - upgraded))
             cluster.upgrade(daemon)
             wait_for_progress()
-        wait_for("the report of level 9", lambda: cluster.admin.status().level_max >= 9, DEADLINE_S)
-        cluster.admin.raise_level(cluster.admin.status().level_max)
+        raise_level(cluster)
         for _ in range(4):
             wait_for_progress()
 
@@ -163,7 +144,45 @@ def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path, commit, vers
                 command = (*prefix, sys.executable, "-m", *check, *cluster.members)
                 subprocess.run(command, cwd=ROOT, check=True, timeout=DEADLINE_S)
         assert {it.check for it in cluster.admin.status().problems} <= {"backup"}  # None is set up.
-        with connect(cluster, with_star.token) as client:  # Its star is an ordinary character.
+
+
+def test_nodes_of_0_3_0_are_refused_until_everything_is_stopped_and_upgraded(tmp_path):
+    def is_logged(daemon, text):
+        return lambda: f"{text} is older than 0.4.0" in daemon.log_path.read_text()
+
+    with ExitStack() as stack:
+        cluster = ReleaseCluster(tmp_path, "b771c80f")
+        stack.callback(cluster.stop)
+        cluster.start()
+        store = (
+            "import sys, holdfast\n"
+            "with holdfast.connect(sys.argv[2:], tenant='load', key=sys.argv[1]) as cluster:\n"
+            "    volume = cluster.volume('stars', create=True)\n"
+            "    volume.batch.put({'public/*a': b'1', 'public/a': b'2'})\n"
+            "    print(cluster.keys.create(prefixes=['public/*']).token, end='')"
+        )
+        command = (*cluster.as_release, sys.executable, "-c", store, f"file:{cluster.key_file}")
+        token = subprocess.check_output([*command, *cluster.members], text=True, timeout=DEADLINE_S)
+        too_low = "the cluster is at feature level 9"
+        with connect(cluster) as client, pytest.raises(holdfast.FailedPrecondition, match=too_low):
+            client.volumes()
+        early = cluster.data_nodes[-1]
+        early.launcher = ()
+        early.restart()
+        wait_for("the refusal", lambda: too_low in early.log_path.read_text(), DEADLINE_S)
+        first, *others = cluster.metadata_nodes
+        first.launcher = ()
+        first.restart()
+        wait_for("the refusal", is_logged(first, "metadata node 2"), DEADLINE_S)
+        for member in others:
+            member.launcher = ()
+            member.restart()
+        wait_for("the refusal", is_logged(cluster.data_nodes[0], "this data node"), DEADLINE_S)
+        cluster.kill()
+        for daemon in cluster.daemons:
+            daemon.launcher = ()
+        cluster.start()
+        with connect(cluster, token) as client:  # Its star is an ordinary character.
             assert client.volume("stars").get("public/*a") == b"1"
             with pytest.raises(holdfast.PermissionDenied):
                 client.volume("stars").get("public/a")

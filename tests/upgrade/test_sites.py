@@ -1,4 +1,4 @@
-"""Sites of 0.3.0 beside sites of this build, and their upgrade."""
+"""Sites of 0.4.0 beside sites of this build, and their upgrade."""
 
 import random
 import time
@@ -8,7 +8,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.client.sites import answered, content, replicated, two_sites, wait_for_replica
+from tests.support.client.sites import content, replicated, two_sites, wait_for_replica
 from tests.upgrade.release_cluster import BUILD_S
 from tests.upgrade.release_site import ReleaseSite
 
@@ -79,10 +79,10 @@ def test_a_replica_from_a_release_outlasts_the_pairing_of_a_rebuilt_home(is_upgr
 
             def is_raised():
                 with suppress(holdfast.FailedPrecondition):
-                    return there.admin.raise_level(10)
+                    return there.admin.raise_level(11)
 
             wait_for("the level", is_raised, 60)
-        answered(lambda: group.pair("eu", "us"))  # 0.3.0 does not wait for a starting gateway.
+        group.pair("eu", "us")
         wait_for("the report", lambda: "is kept" in us.sharing("v").status().copies[0].problem, 60)
         if not is_upgraded:
             group.clusters["eu"].gateways["site"].kill()

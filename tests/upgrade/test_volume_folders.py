@@ -40,6 +40,9 @@ def check_whole(local):
         assert files_of(cluster.volume("files@first")) == FILES
         assert len(list(cluster.audit.records(volume="files"))) > len(FILES)
         assert stored.count_events(cluster) == len(FILES) + 2
+        clone, fitted = cluster.volume("copy"), stored.content("in fitted chunks", 100_000)
+        clone.put("fitted", fitted)
+        assert clone.get("fitted") == fitted
         (upload,) = volume.uploads()
         upload.complete()
         assert volume.get("unfinished") == FILES["d/5000"]
@@ -84,8 +87,9 @@ def test_a_data_folder_opens_whole_also_on_reinstalled_hosts(tmp_path, commit, f
 
 @pytest.mark.full
 @pytest.mark.parametrize("form", stored.FORMS)
-def test_a_backup_restores(tmp_path, form):
-    folder = unpack(tmp_path, "b771c80f", form)
+@pytest.mark.parametrize("commit", stored.COMMITS[1:])
+def test_a_backup_restores(tmp_path, commit, form):
+    folder = unpack(tmp_path, commit, form)
     with holdfast.LocalCluster(stored.layout(form), folder) as local:
         restore(local, folder / "backup.hfb")
         check_whole(local)

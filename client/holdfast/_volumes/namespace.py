@@ -23,9 +23,8 @@ from holdfast._volumes.spares import Spares
 from holdfast._volumes.values import POLL_S
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
-from holdfast_kvstore.errors import VersionSkew
 from holdfast_kvstore.metadata.calls import Method, Reply
-from holdfast_kvstore.objects.slices import CHUNK_BYTES, FITTED_LEVEL, classes_with_fitted
+from holdfast_kvstore.objects.slices import classes_with_fitted
 from holdfast_kvstore.runtime.waiting import Slots, interruptible, sleep
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_proto import meta_pb2 as pb
@@ -155,10 +154,6 @@ class Namespace(LocalSite):
                 if key not in self._fitted_numbers:
                     request = pb.OpenSpaceRequest(number=spaces[0], size_class=size_class)
                     space = Space(self.session, binding := self.session.open_space(request))
-                    if space.block_bytes != CHUNK_BYTES[size_class]:
-                        raise VersionSkew(
-                            "metadata nodes", f"level {FITTED_LEVEL}", "an older build"
-                        )
                     self._spaces.setdefault(binding.number, space)
                     self._fitted_numbers[key] = binding.number
         return self._spaces[self._fitted_numbers[key]]
@@ -166,10 +161,10 @@ class Namespace(LocalSite):
     def classes_to_write(self, owner: ns.VolumeRecord | TopicRecord) -> int:
         """Returns how many size classes new slices of a volume or topic may choose from.
 
-        A shared volume uses only the standard classes: its other sites may have any feature level.
+        A shared volume uses only the standard classes, for which its other sites have caches.
         """
         is_shared = isinstance(owner, ns.VolumeRecord) and owner.home
-        if is_shared or self.session.level < FITTED_LEVEL:
+        if is_shared:
             return len(owner.spaces)
         return classes_with_fitted(len(owner.spaces))
 

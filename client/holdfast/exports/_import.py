@@ -27,8 +27,8 @@ from holdfast.exports._format import (
 from holdfast.exports._policy import check_whole_access
 from holdfast.exports._repository import Repository
 from holdfast.exports._upload import PIECE_BYTES_MAX, REQUESTS_MAX
-from holdfast_kvstore.objects.export_marks import LINK_LIMITS_LEVEL, UNFINISHED_IMPORT
-from holdfast_kvstore.objects.names import check_volume_name, shortened
+from holdfast_kvstore.objects.export_marks import UNFINISHED_IMPORT
+from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.s3_attributes import ACL
 from holdfast_kvstore.runtime.grouping import grouped
 from holdfast_kvstore.security.audit import strictness
@@ -126,7 +126,7 @@ def import_volume(
             f"volume {name!r} holds the unfinished import of another state: finish that, or delete "
             "the volume"
         )
-    linked = _survey(repository.entries(state), cluster._namespace().session.level)
+    linked = {entry["inode"] for entry in repository.entries(state) if "links" in entry}
     volume = cluster.volume(name, create=True)
     check_whole_access(volume, "read", "write")
     if not begun:
@@ -173,20 +173,6 @@ def _begun(cluster: Cluster, name: str) -> str:
     if info.files or info.snapshots or volume.changes_page(limit=1).changes:
         raise AlreadyExists(f"volume {name!r} already exists: import under another name")
     return ""
-
-
-def _survey(entries: Iterable[Entry], level: int) -> set[int]:
-    """Returns the inodes that may have hard links. Raises if the feature level is too low."""
-    linked = set()
-    for entry in entries:
-        if "links" in entry:
-            linked.add(entry["inode"])
-        if "link_limit" in entry and level < LINK_LIMITS_LEVEL:
-            raise FailedPrecondition(
-                f"restoring the limit of symbolic link {shortened(entry['path'])} needs feature "
-                f"level {LINK_LIMITS_LEVEL}: finish the upgrade"
-            )
-    return linked
 
 
 def _weight(entry: Entry) -> int:

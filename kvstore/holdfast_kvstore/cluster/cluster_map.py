@@ -17,6 +17,7 @@ import numpy.typing as npt
 
 from holdfast_kvstore.errors import InvalidArgument, NotFound
 from holdfast_kvstore.policies import LIMITS
+from holdfast_kvstore.upgrade import LEVEL_MIN
 
 Int32Array = npt.NDArray[np.int32]
 HOLE = -1
@@ -149,7 +150,7 @@ class ClusterMap:
     """int32[group_count, width]: indices into `nodes`, -1 where there are too few nodes."""
     previous: Int32Array
     """int32[group_count, width]: indices into `nodes`, -1 for none; all -1 when nothing moves."""
-    level: int = 1
+    level: int = LEVEL_MIN
     """The feature level: the newest format of commands and stored data that all members support."""
     ticket_keys: tuple[bytes, ...] = ()
     """Ed25519 public keys (32 bytes each) with which tickets of this cluster are signed."""

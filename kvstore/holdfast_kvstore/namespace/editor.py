@@ -13,11 +13,6 @@ from holdfast_kvstore.namespace.rows import WritableRows
 from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, Node, Tree, inode_key, size_of, split
 from holdfast_proto import namespace_pb2 as ns
 
-MOVES_LEVEL = 9
-"""The feature level from which inodes store the time of their last move, and link limits."""
-INODES_LEVEL = 10
-"""The feature level from which a moved inode can be found by number, and mounts supply
-timestamps."""
 _LINK_LOCATIONS_MAX = 15
 _parse_inode = ns.Inode.FromString
 
@@ -46,15 +41,19 @@ class Editor:
     """Edits the rows of a tree. `save` must be called at the end.
 
     It keeps no usage, versions or change log. The metadata node's subclass adds those by overriding
-    the hooks below. `rows` holds the rows of `tree`, and `level` is the cluster's feature level.
+    the hooks below. `rows` holds the rows of `tree`.
     """
 
-    def __init__(self, tree: Tree, rows: WritableRows, now_ms: int, level: int) -> None:
+    def __init__(self, tree: Tree, rows: WritableRows, now_ms: int) -> None:
         self.tree = tree
         self.rows = rows
         self.volume = tree.volume
         self.now_ms = now_ms
-        self.level = level
+        self.tracks_moves = True
+        """Whether an inode stores the time of its last move, a deleted tree is kept as versions,
+        and a write drops the description of the old content. Old Raft logs replay without this."""
+        self.tracks_inodes = False
+        """Whether a moved inode can be found by its number, and mounts supply timestamps."""
         self.confines_links = False
         """Whether to store link limits (see `links`). That needs access to the whole tree."""
         self.changed_at_ns = 0
@@ -70,7 +69,7 @@ class Editor:
     @property
     def keeps_trees(self) -> bool:
         """Whether a deleted tree is kept as old versions, with its directories and links."""
-        return bool(self.volume.versioning) and self.level >= MOVES_LEVEL
+        return bool(self.volume.versioning) and self.tracks_moves
 
     def next_number(self) -> int:
         """Returns a new number for an inode or a version. A clone counts on from its origin's."""
@@ -224,7 +223,7 @@ class Editor:
 
     def create_directory(self, path: bytes, inode: ns.Inode) -> Node:
         """Creates a directory in one that exists, and records its location."""
-        if self.level >= INODES_LEVEL:
+        if self.tracks_inodes:
             self.note_location(Node(path, 0, inode))
         return self.create(path, inode)
 

@@ -7,7 +7,7 @@ from typing import Protocol
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace import rules
-from holdfast_kvstore.namespace.editor import INODES_LEVEL, MOVES_LEVEL, Editor
+from holdfast_kvstore.namespace.editor import Editor
 from holdfast_kvstore.namespace.tree import Node
 from holdfast_kvstore.objects.limits import RANGES_MAX
 from holdfast_proto import namespace_pb2 as ns
@@ -105,7 +105,7 @@ def store_content(
     """
     inode, stored_bytes = node.inode, content.finish(size)
     inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
-    if (inode.metadata or inode.xattrs) and editor.level >= MOVES_LEVEL:
+    if (inode.metadata or inode.xattrs) and editor.tracks_moves:
         _drop_description(inode, is_rewritten and inode.size > 0)
     if update is not None:
         rules.set_attributes(inode, update.attributes)
@@ -126,7 +126,7 @@ def store_content(
 
 def _ctime_ns(editor: Editor, given_ns: int) -> int:
     """Returns a change's ctime. Prefers the mount's `given_ns`, which programs may have seen."""
-    return given_ns if given_ns and editor.level >= INODES_LEVEL else editor.now_ms * 1_000_000
+    return given_ns if given_ns and editor.tracks_inodes else editor.now_ms * 1_000_000
 
 
 def _drop_description(inode: ns.Inode, is_replaced: bool) -> None:

@@ -19,7 +19,7 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_kvstore.namespace import links, objects, rules
 from holdfast_kvstore.namespace import operations as ops
-from holdfast_kvstore.namespace.editor import INODES_LEVEL, Editor, bytes_freed, new_inode
+from holdfast_kvstore.namespace.editor import Editor, bytes_freed, new_inode
 from holdfast_kvstore.namespace.tree import (
     DIRECTORY,
     FILE,
@@ -113,7 +113,7 @@ def link(editor: Editor, operation: ops.Link, reach: links.Limit = None) -> Node
     editor.attach(path, source.number)
     editor.tree.lookups += len(inode.extents) >> 12
     node = Node(path, source.number, inode)
-    if editor.level >= INODES_LEVEL:
+    if editor.tracks_inodes:
         editor.note_arrival(node, editor.note_departure(source.path))
         editor.update(node.number, inode)
     if inode.kind == SYMLINK and editor.confines_links:
@@ -155,7 +155,7 @@ def rename(editor: Editor, operation: ops.Rename, reach: links.Limit = None) -> 
     limits = []
     if source.inode.kind != FILE and editor.confines_links:
         limits = [links.limit_of(editor.tree, source), reach]
-    departure = editor.note_departure(source.path) if editor.level >= INODES_LEVEL else None
+    departure = editor.note_departure(source.path) if editor.tracks_inodes else None
     editor.attach(path, source.number, replaced)
     editor.detach(source.path, keep_parent=is_posix)
     node = Node(path, source.number, editor.tree.inode(source.number))

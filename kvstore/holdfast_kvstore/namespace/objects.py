@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from holdfast_kvstore.namespace.editor import MOVES_LEVEL, Editor, bytes_freed, new_inode
+from holdfast_kvstore.namespace.editor import Editor, bytes_freed, new_inode
 from holdfast_kvstore.namespace.entries import find_entry
 from holdfast_kvstore.namespace.tree import DIRECTORY, FILE, ROOT, SYMLINK, Node, Tree, split
 from holdfast_proto import namespace_pb2 as ns
@@ -78,8 +78,8 @@ class ObjectTimes:
 
 
 def note_move(editor: Editor, inode: ns.Inode) -> bool:
-    """Sets an inode's `moved_at_ms` if the feature level allows it. Returns whether it did."""
-    if editor.level >= MOVES_LEVEL:
+    """Sets an inode's `moved_at_ms` if moves are tracked. Returns whether it did."""
+    if editor.tracks_moves:
         inode.moved_at_ms = editor.now_ms
         return True
     return False

@@ -8,8 +8,6 @@ from typing import NamedTuple
 EXPORT_PREFIX = "holdfast.export."
 """The start of an export's property name, which continues with a hash of the export's URL."""
 UNFINISHED_IMPORT = "holdfast.import"
-LINK_LIMITS_LEVEL = 10
-"""The feature level from which the creator of a symbolic link can supply its link limit."""
 _MARK = re.compile(r"time_ms=([0-9]{1,18}) max_age_s=([0-9]{1,18})")
 
 

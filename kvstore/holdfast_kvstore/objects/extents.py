@@ -8,8 +8,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_kvstore.objects.slices import CHUNK_BYTES, STANDARD_CLASSES, chunk_key, chunks_for
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
 
 _RECORD = struct.Struct("<QII16sBH")
 RECORD_BYTES = _RECORD.size
@@ -53,19 +52,6 @@ def unpack(data: bytes) -> list[FileExtent]:
 def slice_ids(data: bytes) -> set[bytes]:
     """Returns the ids of the slices that packed file extents refer to."""
     return {data[at : at + 16] for at in range(16, len(data), _RECORD.size)}
-
-
-def has_fitted(data: bytes) -> bool:
-    """Returns whether any of the packed extents uses a chunk size from `FITTED_CHUNK_BYTES`."""
-    return max(data[32 :: _RECORD.size], default=0) >= STANDARD_CLASSES
-
-
-def refuse_fitted(data: bytes) -> None:
-    """Raises FailedPrecondition if the extents use chunk sizes that a 0.2.0 client cannot read."""
-    if has_fitted(data):
-        raise FailedPrecondition(
-            "a newer client has written this data in chunks that this one cannot read: upgrade it"
-        )
 
 
 def clip(extents: Sequence[FileExtent], start: int, end: int) -> list[FileExtent]:

@@ -16,8 +16,6 @@ FITTED_CHUNK_BYTES = tuple(4 * pages * _PAGE_BYTES - 512 for pages in (3, 5, 7, 
 """The "fitted" chunk sizes, whose erasure-coded shards end just before a flash page boundary. The
 trailer and the encryption overhead fit in that gap. With a standard size, they take an extra
 page."""
-FITTED_LEVEL = 9
-"""The feature level from which a volume or topic with all standard sizes also gets fitted ones."""
 CHUNK_BYTES = STANDARD_CHUNK_BYTES + FITTED_CHUNK_BYTES
 """The chunk size of each size class."""
 _FITTED_BYTES_MIN = 32 << 10

@@ -47,7 +47,7 @@ _FORM = re.compile(r"v1:(0|[1-9][0-9]{0,18}):([0-9a-f]{32}):([0-9a-f]{64})\Z")
 class Secret:
     """Bytes that must not reach a log: neither `repr` nor `str` shows them."""
 
-    __slots__ = ("_value", "accepted", "differs_from_first_line", "origin")
+    __slots__ = ("_value", "accepted", "origin")
 
     def __init__(self, value: bytes, origin: str = "", others: Sequence[Secret] = ()) -> None:
         """Wraps `value`. The secrets in `others` are accepted too, during a rotation."""
@@ -58,9 +58,6 @@ class Secret:
         """The secrets whose signatures are accepted. Only this one is used to sign."""
         self.origin = origin
         """Where the secret was read: "file:PATH" or "env:NAME", or empty if that is unknown."""
-        self.differs_from_first_line = False
-        """Whether the file starts with a comment or a byte order mark. Earlier releases used the
-        first line verbatim, so they signed with a different secret."""
 
     def reveal(self) -> bytes:
         """Returns the secret's bytes, which must never be logged or printed."""
@@ -141,10 +138,7 @@ def _parse(reference: str, data: bytes, what: str) -> Secret:
             f"{reference} holds no {what}: it is empty or has only comments, such as lines that "
             f"start with '#'. If an earlier release used such a line, {UPGRADE_GUIDE}"
         )
-    secret = Secret(values[0], reference, [Secret(value) for value in values[1:]])
-    first_line = next(line.strip() for line in data.splitlines() if line.strip())
-    secret.differs_from_first_line = first_line != values[0] and len(first_line) >= SECRET_BYTES_MIN
-    return secret
+    return Secret(values[0], reference, [Secret(value) for value in values[1:]])
 
 
 def _wrong_size(value: bytes, what: str) -> str:

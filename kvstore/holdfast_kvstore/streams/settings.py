@@ -27,8 +27,6 @@ class Setting(NamedTuple):
     choices: tuple[str, ...] = ()
     least: int = 0
     most: int = UNLIMITED_MS
-    level: int = 9
-    """The feature level that a value other than the default needs."""
 
 
 SETTINGS = {
@@ -42,11 +40,11 @@ SETTINGS = {
     ),
     "timestamp_before_max_ms": Setting("message.timestamp.before.max.ms", UNLIMITED_MS),
     "timestamp_after_max_ms": Setting("message.timestamp.after.max.ms", UNLIMITED_MS),
-    "offsets_retention_ms": Setting(None, UNLIMITED_MS, least=1000, level=10),
-    "table": Setting(None, "", level=10),
-    "table_interval_ms": Setting(None, 10_000, least=100, most=900_000, level=10),
-    "table_hold_ms": Setting(None, 7 * 86_400_000, level=10),
-    "function_hold_ms": Setting(None, 7 * 86_400_000, level=11),
+    "offsets_retention_ms": Setting(None, UNLIMITED_MS, least=1000),
+    "table": Setting(None, ""),
+    "table_interval_ms": Setting(None, 10_000, least=100, most=900_000),
+    "table_hold_ms": Setting(None, 7 * 86_400_000),
+    "function_hold_ms": Setting(None, 7 * 86_400_000),
 }
 
 

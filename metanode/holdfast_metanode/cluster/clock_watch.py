@@ -10,7 +10,6 @@ from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.security.secret import verifier_time_s
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import Channels
-from holdfast_metanode.state import levels
 from holdfast_proto import clock_pb2 as pb
 
 _METHOD = "/holdfast.v1.Clocks/ReadClock"
@@ -29,13 +28,9 @@ class ClockWatch:
         self._member = member
         self._channels = channels
         with member.machine.view() as view:
-            is_upgrade = view.bootstrapped() and view.cluster().level < levels.RECOVERY
             # Give the clock the time of the last command. If the clock then jumps far past that
             # time, it pauses deletions.
             member.clock.note_state(view.counters().now_ms)
-        if is_upgrade and not member.clock.is_set:
-            # During an upgrade, the other members may not report their time, so use this machine's.
-            member.clock.follow(member.clock.machine.unix_ms())
         self._review({})
 
     async def run(self) -> None:

@@ -10,7 +10,7 @@ from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.repair import RepairNeededError, note_diverged
 from holdfast_metanode.raft.channels import Channels
-from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.upgrade.rules import LEVEL_MAX, is_own_level
 from holdfast_proto.recovery_pb2 import StateQuery, StateReport
 
 DAMAGED = "metadata_damaged"
@@ -35,7 +35,7 @@ async def report_state(member: MemberContext, request: StateQuery) -> StateRepor
         await asyncio.sleep(_POLL_S)
     fingerprints = dict(member.machine.fingerprints.copy())
     return StateReport(
-        fingerprint=fingerprints.get(request.index) if request.level_max == LEVEL_MAX else None,
+        fingerprint=fingerprints.get(request.index) if is_own_level(request.level_max) else None,
         repair=next((it.found for it in member.problems.current() if it.check == REPAIRED), ""),
         jobs=member.jobs.report(),
     )
@@ -102,7 +102,7 @@ class Comparison:
 
     async def _ask(self, member_id: int, query: StateQuery) -> StateReport:
         if (address := self._member.peer_addresses.address_of(member_id)) is not None:
-            with suppress(HoldfastError):  # The peer is down, or runs an earlier release.
+            with suppress(HoldfastError):  # The peer is down.
                 return await self._channels.call(
                     address, _METHOD, query, StateReport, _CALL_DEADLINE_S
                 )

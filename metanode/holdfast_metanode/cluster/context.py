@@ -33,6 +33,7 @@ from holdfast_metanode.raft.proposer import Proposer
 from holdfast_metanode.state.accounting.limits import default_share
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Store
+from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto.jobs_pb2 import JobReport
 from holdfast_proto.recovery_pb2 import Problem
 
@@ -145,10 +146,10 @@ class MemberContext:
         await self.proposer.read_point()
         return self.machine.view()
 
-    def has_level(self, level: int) -> bool:
-        """Whether the cluster has reached a feature level, as far as this member has applied."""
+    def rules(self) -> Rules:
+        """Returns the rules of the feature level, as far as this member has applied."""
         with self.machine.view() as view:
-            return view.bootstrapped() and view.cluster().level >= level
+            return view.rules()
 
     def is_encrypted(self) -> bool:
         """Whether this member, or a data node that it hears, encrypts its data at rest."""

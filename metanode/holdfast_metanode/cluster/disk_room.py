@@ -9,7 +9,6 @@ from pathlib import Path
 from holdfast_kvstore.backup_file import NO_DISK, disks_of
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.state import levels
 
 
 def reserve_bytes(member: MemberContext) -> int:
@@ -36,4 +35,4 @@ def is_beside_metadata(member: MemberContext, disks: Iterable[str]) -> bool:
     used = {NO_DISK, *disks_of(member.config.member.data)}
     for voter in member.host.status.configuration.voters:
         used.update(member.peer_disks.get(voter, ()))
-    return not used.isdisjoint(disks) and member.has_level(levels.RESTORED_KEYS)
+    return not used.isdisjoint(disks) and member.rules().notes_backup_disks

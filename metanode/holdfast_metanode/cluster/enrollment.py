@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, Unavailable, Unsupported
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, Unavailable
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.cluster import member_folder, survey
 from holdfast_metanode.cluster.context import MemberContext
@@ -46,7 +46,6 @@ _FETCHES_MAX = 36_000
 _LATER_MEMBERS_MS = 30_000
 """How long the only initial member waits for the peers in `cluster.join` to answer. The wait is
 limited because they may not exist yet."""
-_SIGNS_OF_CLUSTER = (Unsupported, FailedPrecondition)
 _BOOTSTRAP = "if the cluster is really new, run `holdfast member bootstrap`"
 
 
@@ -145,16 +144,13 @@ class Enrollment:
         if self._may_bootstrap(reports):
             self._member.host.begin()
             return 0
-        # Two errors prove that a cluster exists. Unsupported comes from a member of an earlier
-        # release, and FailedPrecondition means that the cluster has removed this member.
-        refusing = [it for it, error in failures.items() if isinstance(error, _SIGNS_OF_CLUSTER)]
+        # A member refuses only if its cluster has removed this one, which proves that it exists.
+        refusing = [it for it, error in failures.items() if isinstance(error, FailedPrecondition)]
         if self._config.cluster.initial_members and not (self._guard.has_met_entries or refusing):
             self._wait_for(self._doubt(failures, reports))
             return _PAUSE_S if self._rounds < 10 * _QUIET_ROUNDS else _JOIN_PAUSE_S
         try:
             await self._join([*reports, *refusing] or addresses)
-        except Unsupported as error:
-            self._wait_for(error.message)
         except HoldfastError as error:
             if not error.retryable:
                 raise
@@ -198,11 +194,6 @@ class Enrollment:
             self._member.peer_addresses.configure(found.id, found.address)
         if reply.rejoin_index:
             await self._rejoin(reply)
-        elif any(it.id == self._config.member.id and not it.learner for it in reply.members):
-            raise Unsupported(
-                "the leader runs an earlier release: upgrade it, or remove this member and let it "
-                "join under a new id"
-            )
         self._member.host.begin()
         _LOG.info("joined the metadata cluster", cluster_id=reply.cluster_id.hex())
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 from functools import partial
 
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.flash_marks import is_news
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import FlashMark, FlashMarks, RecoveryCommand
@@ -26,13 +25,12 @@ async def log_flash_marks(member: MemberContext) -> None:
 
 async def log_reported_marks(member: MemberContext) -> None:
     """Commits the reported flash marks that differ from the stored ones, if there are any."""
-    if member.has_level(levels.RECOVERY) and (marks := _changed_marks(member)):
+    if marks := _changed_marks(member):
         command = RecoveryCommand(note_marks=FlashMarks(marks=marks))
         await member.proposer.propose(records.Command(recovery=command))
 
 
 def _changed_marks(member: MemberContext) -> list[FlashMark]:
-    notes_rebuilds = member.has_level(levels.DISK_FAULTS)
     with member.machine.view() as view:
         marks = (
             FlashMark(
@@ -40,7 +38,7 @@ def _changed_marks(member: MemberContext) -> list[FlashMark]:
                 incarnation=heard.incarnation,
                 mark=heard.load.flash_mark,
                 had_corruption=heard.load.had_corruption,
-                is_incomplete=notes_rebuilds and heard.load.is_flash_incomplete,
+                is_incomplete=heard.load.is_flash_incomplete,
             )
             for node in view.map().nodes
             if (heard := member.detector.heard_from(node.id)) and not heard.is_join

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import Channels
-from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import meta_pb2 as meta
 
 _JOIN = "/holdfast.v1.Raft/JoinMember"

@@ -11,10 +11,11 @@ from holdfast_kvstore.errors import (
     QuotaExceeded,
     Unavailable,
 )
+from holdfast_kvstore.upgrade import older_release
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.config import PeerAddress
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.view import StateView
+from holdfast_metanode.upgrade.rules import is_too_old
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -33,6 +34,8 @@ async def add_member(member: MemberContext, request: meta.MemberRequest) -> None
     `RegisterMember`.
     """
     _check_address(request.address)
+    if request.level_max and is_too_old(request.level_max):
+        raise older_release(f"metadata node {request.id}")
     with await member.confirmed_view() as view:
         present = _present(view)
         supported = {known.id: known.level_max for known in view.members()}
@@ -124,9 +127,8 @@ async def transfer_leader(member: MemberContext, member_id: int) -> None:
         raise FailedPrecondition(
             f"cannot transfer leadership to member {member_id}: it is not a voting member"
         )
-    if member.has_level(levels.VOLUMES):
-        # A transfer is not a Raft command, so an empty command carries its audit record.
-        await member.proposer.propose(records.Command(append_audit=records.AppendAudit()))
+    # A transfer is not a Raft command, so an empty command carries its audit record.
+    await member.proposer.propose(records.Command(append_audit=records.AppendAudit()))
     raft = member.config.raft
     try_s = raft.tick_ms * raft.election_ticks / 1000
     for _ in range(max(1, round(raft.command_deadline_ms / 1000 / try_s) - 1)):

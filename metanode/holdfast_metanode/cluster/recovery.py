@@ -25,6 +25,7 @@ from holdfast_metanode.raft.applier import applied_entry
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.state.alone import continue_alone
 from holdfast_metanode.store import LmdbStore
+from holdfast_metanode.upgrade.folder import add_checksums
 from holdfast_native import (
     RaftConfig,
     RaftCore,
@@ -110,6 +111,7 @@ def _held_log(config: MetanodeConfig) -> Iterator[tuple[RaftLog, EncryptionKey |
     except RaftLogError as error:
         raise Corrupt(f"{error}: use the folder of another member, or a copy") from error
     with closing(log):
+        add_checksums(data / "state", config.raft.state_bytes_max, data_key)
         yield log, data_key
 
 

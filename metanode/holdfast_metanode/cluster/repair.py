@@ -23,10 +23,9 @@ from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.raft import transfer
 from holdfast_metanode.raft.channels import Channels
-from holdfast_metanode.state import levels
-from holdfast_metanode.state.view import MapCache, StateView
-from holdfast_metanode.store import LmdbStore, Reader
+from holdfast_metanode.store import LmdbStore
 from holdfast_metanode.store.interface import read_applied
+from holdfast_metanode.upgrade.folder import add_checksums
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import recovery_pb2
@@ -99,6 +98,7 @@ def open_state(
     if peers and (folder / _DIVERGED).exists():
         raise RepairNeededError("its state differed from that of the majority", replacement)
     has_whole_log = log.snapshot_index == 1
+    add_checksums(folder, config.raft.state_bytes_max, data_key)
     try:
         store = LmdbStore(
             folder,
@@ -112,7 +112,6 @@ def open_state(
         elif log.is_empty or not peers:
             raise
         raise RepairNeededError("its state and its checkpoint were damaged", replacement) from error
-    store.copies_have_checksums = _all_read_checksums
     with store.read() as reader:
         applied = read_applied(reader).index
     if peers and log.last_index <= 1 < applied:
@@ -126,11 +125,6 @@ def open_state(
         with suppress(OSError):  # If the disk is full, a later checkpoint replaces the damaged one.
             store.take_checkpoint()
     return store
-
-
-def _all_read_checksums(reader: Reader) -> bool:
-    view = StateView(reader, MapCache())
-    return view.bootstrapped() and view.cluster().level >= levels.RECOVERY
 
 
 class Replacement:

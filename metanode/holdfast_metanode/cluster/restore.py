@@ -20,9 +20,9 @@ from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.state.alone import continue_alone
-from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_metanode.store import LmdbStore
 from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint
+from holdfast_metanode.upgrade.rules import LEVEL_MAX, is_supported
 from holdfast_native import RaftLogError, RaftLogInUseError
 from holdfast_proto.recovery_pb2 import BackupManifest, BackupRecord
 
@@ -35,7 +35,7 @@ def restore(config: MetanodeConfig, manifest: BackupManifest, content: BinaryIO)
     Returns the folder to which its former log and state were moved, if it had any. Raises
     ConfigInvalid, FailedPrecondition, VersionSkew or Corrupt, and then leaves them in place.
     """
-    if manifest.level > LEVEL_MAX:
+    if not is_supported(manifest.level):
         raise VersionSkew("feature level of the backup", str(LEVEL_MAX), str(manifest.level))
     checkpoint = Checkpoint(
         manifest.index,

@@ -6,7 +6,7 @@ import structlog
 
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.state import history, levels
+from holdfast_metanode.state import history
 from holdfast_metanode.state.recovery import KEY_CHOICE, awaits_operator, is_recovering, recovery_of
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
@@ -18,16 +18,15 @@ _LOG = structlog.get_logger("cluster")
 
 def witness_of(member: MemberContext) -> Witness:
     """Returns the applied log position, which data nodes remember in order to detect a rollback of
-    the metadata. The result is empty below level `DISK_FAULTS`."""
+    the metadata."""
     machine = member.machine
     if (found := machine.memo.get(witness_of)) is None:
-        found = Witness()
         with machine.view() as view:
-            if (cluster := view.cluster()).level >= levels.DISK_FAULTS:
-                found.cluster_id = cluster.cluster_id
-                found.generation = recovery_of(view.reader).generation
-                found.position.CopyFrom(history.applied_position(view.reader))
-        machine.memo[witness_of] = found
+            found = machine.memo[witness_of] = Witness(
+                cluster_id=view.cluster().cluster_id,
+                generation=recovery_of(view.reader).generation,
+                position=history.applied_position(view.reader),
+            )
     assert isinstance(found, Witness)
     return found
 

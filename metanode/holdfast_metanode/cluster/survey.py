@@ -11,7 +11,6 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.repair import RepairNeededError
 from holdfast_metanode.cluster.rollback import begin_recovery
 from holdfast_metanode.raft.channels import Channels
-from holdfast_metanode.state import levels
 from holdfast_proto.members_pb2 import MemberReport
 
 _METHOD = "/holdfast.v1.Members/Survey"
@@ -57,14 +56,14 @@ class Survey:
         self._report_forks()
         self._report_lag()
         self._report_store()
-        if guard.forked and member.leads() and member.has_level(levels.DISK_FAULTS):
+        if guard.forked and member.leads() and member.rules().serves:
             other = min(guard.forked)
             cause = f"member {other} has committed changes that the others have lost"
             await begin_recovery(member, guard.forked[other], cause)
 
     async def _ask(self, member_id: int) -> MemberReport:
         if (address := self._member.peer_addresses.address_of(member_id)) is not None:
-            with suppress(HoldfastError):  # The peer is down, or runs an earlier release.
+            with suppress(HoldfastError):  # The peer is down.
                 return await ask(self._member, self._channels, address, member_id)
         return MemberReport()
 

@@ -6,11 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from holdfast_kvstore.errors import HoldfastError, NotFound
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.ledger import Account, Ledger
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.levels import has_level
-from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 
 _EXEMPT = frozenset(
@@ -48,11 +45,6 @@ _WITH_MARGIN = ("assume_role", "rollback_volume")
 needs `assume_role` even to read or delete, and a rollback may free a lot of space."""
 _LIMITED_AT_SITES = ("begin_import", "import_rows", "lease_slices")
 """The site commands that check a tenant's limits. The others must work even beyond the limits."""
-
-
-def keeps_accounts(view: StateView) -> bool:
-    """Returns whether the feature level is high enough to account for each tenant's usage."""
-    return has_level(view.reader, levels.RECOVERY)
 
 
 def is_held_to_limits(command: records.Command) -> bool:

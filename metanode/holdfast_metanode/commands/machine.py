@@ -14,13 +14,12 @@ from holdfast_kvstore.errors import (
     NotFound,
     VersionSkew,
 )
-from holdfast_metanode.commands.limited import is_held_to_limits, keeps_accounts, within_limits
+from holdfast_metanode.commands.limited import is_held_to_limits, within_limits
 from holdfast_metanode.commands.operation import failure_of
 from holdfast_metanode.commands.registry import OPERATIONS, check_level
 from holdfast_metanode.commands.sites.propagation import is_propagated, propagating
 from holdfast_metanode.commands.write_group import SharedParts, UndoneError, Workspace, recall
-from holdfast_metanode.state import history, levels, tables
-from holdfast_metanode.state.accounting import census
+from holdfast_metanode.state import history, tables
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.audit.logs import AuditLogs
@@ -35,6 +34,7 @@ from holdfast_metanode.store.interface import (
     Writer,
     read_applied,
 )
+from holdfast_metanode.upgrade import census
 from holdfast_proto import command_pb2 as records
 
 CHANGE_LOG = -1
@@ -340,7 +340,7 @@ class StateMachine:
         writer.put(tables.COUNTERS, counters.SerializeToString())
         ledger.settle()
         self._note_appends(ledger, change)
-        if name in _CENSUS_STEPS and keeps_accounts(change):
+        if name in _CENSUS_STEPS and change.rules().keeps_accounts:
             census.advance(writer)
         return data
 
@@ -407,7 +407,7 @@ def _find_audited_tenant(change: Change, command: records.Command) -> None:
 
 def _record(change: Change, command: records.Command) -> None:
     """Writes a command's audit record, if the cluster's feature level supports audit logs."""
-    if change.cluster().level >= levels.VOLUMES:
+    if change.rules().audits_commands:
         _find_audited_tenant(change, command)
         command.audit.outcome = "done"
         command.audit.detail = f"{change.audit_note} {command.audit.detail}".strip()

@@ -1,4 +1,4 @@
-"""The declaration of an operation of the state machine: its name, feature level and handler."""
+"""The declaration of an operation of the state machine: its name and handler."""
 
 from __future__ import annotations
 
@@ -20,17 +20,12 @@ class Operation(Generic[_Arguments]):
 
     name: str
     """The name of the field of `Command.operation` that holds the operation's arguments."""
-    level: int | Callable[[_Arguments], int]
-    """The feature level that the operation needs, or a function that derives it from the arguments.
-    The level protects older members, which stop at a command that they do not know."""
     handler: _Handler[_Arguments]
 
 
-def declare(
-    name: str, *, level: int | Callable[[_Arguments], int]
-) -> Callable[[_Handler[_Arguments]], Operation[_Arguments]]:
-    """Turns the decorated handler into an `Operation`. The level has no default on purpose."""
-    return lambda handler: Operation(name, level, handler)
+def declare(name: str) -> Callable[[_Handler[_Arguments]], Operation[_Arguments]]:
+    """Turns the decorated handler into an `Operation`. `upgrade.rules.level_of` has its level."""
+    return lambda handler: Operation(name, handler)
 
 
 def failure_of(error: HoldfastError) -> records.Result:

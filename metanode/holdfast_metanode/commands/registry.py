@@ -1,4 +1,4 @@
-"""All operations of the state machine by name, and the feature level that a command needs."""
+"""All operations of the state machine by name, and the check of a command's feature level."""
 
 from __future__ import annotations
 
@@ -68,18 +68,9 @@ OPERATIONS: dict[str, Operation[Any]] = {
 """All operations, by the name of their field in `Command.operation`."""
 
 
-def level_of(command: records.Command) -> int:
-    """Returns the feature level from which `command` may be logged."""
-    name = command.WhichOneof("operation")
-    assert name is not None, "a command has an operation"
-    level = OPERATIONS[name].level
-    return level if isinstance(level, int) else level(getattr(command, name))
-
-
 def check_level(command: records.Command, level: int) -> None:
     """Raises FailedPrecondition while the cluster is below the level that a command needs."""
-    needed = max(command.version, level_of(command))
-    if needed > level:
+    if (needed := command.version) > level:
         raise FailedPrecondition(
             f"{command.WhichOneof('operation')} needs cluster level {needed}, but the cluster is "
             f"at {level}: raise it once every member is upgraded (holdfast member raise-level)"

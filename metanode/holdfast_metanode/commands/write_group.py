@@ -15,7 +15,6 @@ from holdfast_metanode.commands.files import batch
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.operation import declare, failure_of
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.change import Change
@@ -43,7 +42,7 @@ class Workspace:
         self.sessions = Sessions(self.ledger, self.hot)
 
 
-@declare("write_group", level=levels.RECOVERY)
+@declare("write_group")
 def apply_nested(_change: Change, _group: records.WriteGroup) -> records.Result:
     """Rejects a nested group. The state machine unpacks a top-level group itself."""
     raise InvalidArgument("a group of commands cannot be a part of another group")

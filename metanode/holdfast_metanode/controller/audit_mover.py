@@ -14,7 +14,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_room import room_bytes
 from holdfast_metanode.cluster.segment_files import AuditSegmentFiles
 from holdfast_metanode.commands.audit.logs import archive_redundancy
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slice_copies import copies_of
@@ -50,11 +50,7 @@ class AuditMover:
     def _may_work(self) -> bool:
         member = self._member
         with member.machine.view() as view:
-            return (
-                member.leads()
-                and member.has_level(levels.DISK_FAULTS)
-                and not is_recovering(view.reader)
-            )
+            return member.leads() and not is_recovering(view.reader)
 
     async def _step(self) -> float:
         member = self._member

@@ -10,7 +10,6 @@ from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.audit_archiver import AuditArchiver
 from holdfast_metanode.raft.channels import Channels
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.audit.logs import has_expired_records, read_state
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
@@ -48,9 +47,7 @@ class AuditWriter:
 
     async def maintain(self) -> None:
         member = self._member
-        if not member.host.role_status.leads or not member.has_level(levels.VOLUMES):
-            return
-        if not member.clock.may_delete:
+        if not (member.host.role_status.leads and member.clock.may_delete):
             return
         is_full = member.is_store_full()
         with member.machine.view() as view:
@@ -63,8 +60,6 @@ class AuditWriter:
 
     async def _store_batch(self, *, only_due: bool) -> bool:
         member, batch = self._member, self._batch
-        if not member.has_level(levels.VOLUMES):
-            return False
         if not batch.records:
             batch.records.extend(member.refusals.take(only_due=only_due))
             if not batch.records:

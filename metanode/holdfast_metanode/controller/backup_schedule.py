@@ -15,7 +15,6 @@ from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.disk_room import check_backup_fits, is_beside_metadata
 from holdfast_metanode.cluster.restore import export_state
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.store.interface import EXPORTED
@@ -81,7 +80,7 @@ class BackupSchedule:
             await asyncio.to_thread(_prune, directory, cluster, before_ms)
             shutil.rmtree(self._partial(directory), ignore_errors=True)  # Left by a crash.
             self._prune_at_ms = now_ms + _RETRY_MS
-        if not member.host.role_status.leads or not member.has_level(levels.RECOVERY):
+        if not member.host.role_status.leads:
             return
         for abandoned in (it for it in scheduled if not it.sealed):
             await self._propose(RecoveryCommand(release_backup=abandoned.id))
@@ -133,9 +132,7 @@ class BackupSchedule:
         if newest_ms:
             found = f"the newest backup of the metadata is {age_s / 3600:.1f} hours old"
         advice = "set `backup.directory` on the metadata nodes, or run `holdfast backup create`"
-        if not member.has_level(levels.RECOVERY):
-            advice = f"finish the upgrade, because backups need feature level {levels.RECOVERY}"
-        elif sealed and sealed[-1].is_beside_metadata:
+        if sealed and sealed[-1].is_beside_metadata:
             found += f"; backup {sealed[-1].id} is on no separate disk, and would be lost with it"
             advice = "put `backup.directory` on another disk, or run `holdfast backup create` there"
         elif is_scheduled:

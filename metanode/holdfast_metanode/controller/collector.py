@@ -15,13 +15,11 @@ from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.rollback import may_delete_chunks
-from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
 from holdfast_metanode.controller.reencoding.reencoder import Reencoder
 from holdfast_metanode.controller.reencoding.releaser import Releaser
 from holdfast_metanode.controller.topics.compactor import Compactor
 from holdfast_metanode.controller.topics.merger import Merger
-from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layer_sweep import HiddenRowScan
 from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
@@ -116,7 +114,6 @@ class Collector:
     async def _sweep_rows(self) -> bool:
         with self._member.machine.view() as view:
             is_due = has_work(view.reader, self._member.clock.unix_ms())
-            is_due = is_due or (keeps_accounts(view) and not census.is_complete(view.reader))
         if is_due:
             await self._propose(records.CollectGarbage())
         return is_due

@@ -16,9 +16,9 @@ from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.controller.redirects import Pressure
 from holdfast_metanode.state.durable_demand import DurableDemandCache
-from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_metanode.state.maintenance import windows_of
 from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.audit_pb2 import AuditRecord
@@ -27,8 +27,6 @@ from holdfast_proto.recovery_pb2 import RecoveryCommand
 _LOG = structlog.get_logger("controller")
 _INTERVAL_S = 0.1
 _CAUGHT_UP_ENTRIES = 100
-_FIRST_EPOCH = 1
-"""The epoch of a map that has not changed since the cluster was bootstrapped."""
 
 
 class Reconciler:
@@ -61,8 +59,7 @@ class Reconciler:
     async def _round(self) -> None:
         with self._member.machine.view() as view:
             bootstrapped = view.bootstrapped()
-            is_new = bootstrapped and view.epoch() == _FIRST_EPOCH
-            recovery = recovery_of(view.reader)
+            serves, recovery = view.rules().serves, recovery_of(view.reader)
         if not bootstrapped:
             await self._bootstrap()
             return
@@ -70,11 +67,12 @@ class Reconciler:
             await self._resume(recovery.map_epoch)
             return
         self._member.reports.clear()
-        if is_new:  # The leader that bootstrapped the cluster may have failed before this step.
-            await self._raise_first_level()
         await self._register()
-        await self._judge()
-        await self._place()
+        if serves:
+            await self._judge()
+            await self._place()
+        else:  # Heartbeats are refused during the migration, so their absence must not count.
+            self._member.detector.start(self._member.clock.monotonic_ms())
         await self._promote()
 
     async def _resume(self, restored_epoch: int) -> None:
@@ -104,12 +102,6 @@ class Reconciler:
         )
         await self._member.proposer.propose(command)
         _LOG.info("cluster bootstrapped", groups=cluster.group_count, level=LEVEL_MAX)
-        await self._raise_first_level()
-
-    async def _raise_first_level(self) -> None:
-        """Raises a new cluster to the highest feature level, which all initial members support."""
-        raised = records.RaiseLevel(level=LEVEL_MAX)
-        await self._member.proposer.propose(records.Command(raise_level=raised))
 
     async def _register(self) -> None:
         """Registers the leader's own address. Followers register theirs through the leader."""

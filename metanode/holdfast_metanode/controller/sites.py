@@ -8,7 +8,7 @@ import time
 from holdfast_kvstore.cluster.sites import ABSENCE_MS, READ_LEASE_MS
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.sites.purges import ended_sharings
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.sites.gate import newer_homes
 from holdfast_metanode.state.sites.held_space import HeldSpace
@@ -78,7 +78,7 @@ class SiteJobs:
         member = self._member
         with member.machine.view() as view:
             is_due = bool(ended_sharings(view.reader, member.clock.unix_ms()))
-        if is_due and member.has_level(levels.SITE_IDENTITIES):
+        if is_due:
             command = pb.SiteCommand(end_sharings=True)
             await member.proposer.propose(records.Command(change_sites=command))
 

@@ -55,18 +55,18 @@ class TlsFiles:
         """Reads the files. Raises ConfigInvalid for one that is missing, invalid or too weak."""
         certificate = read_certificates(section.certificate, "tls.certificate")
         key = read_private_key(section.key, "tls.key", section.certificate, certificate)
-        authority = read_certificates(section.authority, "tls.ca_file")
+        authority = read_certificates(section.ca_file, "tls.ca_file")
         if not is_signed_by(certificate, authority):
             raise ConfigInvalid(
                 f"tls.certificate {section.certificate} was not signed by the CA in tls.ca_file "
-                f"{section.authority}"
+                f"{section.ca_file}"
             )
         return cls(certificate, key, authority, server_context((), key, certificate))
 
     @classmethod
     def follow(cls, section: TlsSection) -> Reloading[TlsFiles]:
         """Like `read`, and reads the files again when they change."""
-        paths = (section.certificate, section.key, section.authority)
+        paths = (section.certificate, section.key, section.ca_file)
         return Reloading(paths, lambda: cls.read(section))
 
     @property

@@ -41,7 +41,6 @@ from holdfast_metanode.raft.requests import (
 from holdfast_metanode.raft.snapshots import SnapshotLimits, Snapshots
 from holdfast_metanode.raft.transfer import checkpoint_of
 from holdfast_metanode.raft.waiters import EntryWaiters, ReadWaiters
-from holdfast_metanode.state import levels
 from holdfast_metanode.store.interface import Store
 from holdfast_native import (
     LeaderNotReadyError,
@@ -130,9 +129,6 @@ class RaftHost:
         self._lease = LeaderLease(config.raft.election_ticks, config.tick_ms)
         if recovered.term > 1:
             self._lease.promise(clock.monotonic_ms())
-        self._are_members_current = False
-        """Whether the feature level guarantees that all members support leases and write groups."""
-        self._note_level()
         self._campaign_if_alone()
         self._ticked_at_ms = clock.monotonic_ms()
         self._outcomes: list[tuple[Done, bytes | HoldfastError]] = []
@@ -203,7 +199,7 @@ class RaftHost:
         """
         writes, self._applied_before_turn = [], self._applied
         for item in items:
-            if isinstance(item, Proposal) and item.writes_files and self._are_members_current:
+            if isinstance(item, Proposal) and item.writes_files:
                 writes.append(item)
             elif isinstance(item, CheckpointTaken):
                 compaction = self._snapshots.taken(item.checkpoint, self._clock.monotonic_ms())
@@ -359,7 +355,7 @@ class RaftHost:
         self._outbox.choose_majority(self.status)
         # The only voter has no successor, so its lease is safe whatever its clock does.
         may_lease = self._config.lease_reads or self._is_alone()
-        if self._core.is_leader and self._are_members_current and may_lease:
+        if self._core.is_leader and may_lease:
             context = self._lease.renewal(self._core.term, now_ms)
             if context is not None:
                 with suppress(LeaderNotReadyError, ProposalDroppedError):
@@ -417,7 +413,6 @@ class RaftHost:
         self._machine.install(checkpoint)
         self._snapshots.installed(checkpoint)
         self._applied, self.applier.unapplied = snapshot.index, []
-        self._note_level()
         self._tell(TurnReport([], True, None))
         self._outcomes.extend(self._entries.skip_to(snapshot.index))
 
@@ -427,11 +422,6 @@ class RaftHost:
                 self._snapshots.sent(message.to, self._clock.monotonic_ms())
             elif kind == "timeout_now":
                 self._lease.forfeit(message.term)
-
-    def _note_level(self) -> None:
-        if not self._are_members_current:
-            with self._machine.view() as view:
-                self._are_members_current = levels.has_level(view.reader, levels.RECOVERY)
 
     def _apply_if_due(self) -> Iterator[None]:
         is_first = True
@@ -467,7 +457,6 @@ class RaftHost:
         self._snapshots.note_applied(committed)
         if self._machine.cluster_changes != cluster_changes:
             self._moved = True
-            self._note_level()
 
     def _publish(self) -> None:
         core = self._core

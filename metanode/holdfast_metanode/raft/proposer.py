@@ -11,7 +11,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.audit.call import CALL, attach_act
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
-from holdfast_metanode.commands.registry import check_level, level_of
+from holdfast_metanode.commands.registry import check_level
 from holdfast_metanode.raft.host import RaftHost
 from holdfast_metanode.raft.requests import (
     Done,
@@ -23,8 +23,8 @@ from holdfast_metanode.raft.requests import (
     Read,
 )
 from holdfast_metanode.raft.waiters import no_leader, outcome_unknown
-from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.recovery import check_resumed
+from holdfast_metanode.upgrade.rules import level_of
 from holdfast_proto import command_pb2 as records
 
 _LOOK_S = 0.01
@@ -100,10 +100,9 @@ class Proposer:
             )
         )
 
-    def stamp_of_writes(self) -> bytes | None:
+    def stamp_of_writes(self) -> bytes:
         """Returns the serialized fields that `propose` would now add to a `write_files` command.
 
-        Returns None until `propose` has confirmed that the feature level allows such commands.
         Raises Unavailable.
         """
         self._check_running()
@@ -111,7 +110,7 @@ class Proposer:
         command = records.Command(write_files=records.WriteFiles())
         command.version = level_of(command)
         self._stamp(command)
-        return command.SerializeToString() if command.version <= self._level_seen else None
+        return command.SerializeToString()
 
     def _stamp(self, command: records.Command) -> None:
         command.share_bytes = self._share_bytes()
@@ -134,7 +133,7 @@ class Proposer:
         """Raises if the cluster's feature level is too low, since older members would crash on the
         command. The level never falls, so only a refusal needs a linearizable read."""
         with self._machine.view() as view:
-            is_reached = has_level(view.reader, command.version)
+            is_reached = view.cluster().level >= command.version
         if not is_reached:
             await self.read_point()
             with self._machine.view() as view:

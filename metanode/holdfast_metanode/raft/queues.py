@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from holdfast_kvstore.errors import Busy, HoldfastError
+from holdfast_kvstore.upgrade import LEVEL_MIN
 from holdfast_metanode.raft.interfaces import Network
 from holdfast_metanode.raft.requests import Item, Proposal, Received, RowsReceived
-from holdfast_metanode.state import levels
 from holdfast_native import RaftEffects, RaftMessage, RaftStatus
 from holdfast_proto import command_pb2 as records
 
@@ -75,7 +75,7 @@ def grouped(writes: Sequence[Proposal]) -> Iterator[Proposal]:
 def _merged(writes: Sequence[Proposal]) -> Proposal:
     if len(writes) == 1:
         return writes[0]
-    command = records.Command(version=levels.RECOVERY)
+    command = records.Command(version=LEVEL_MIN)
     command.write_group.parts.extend([write.data for write in writes])
     deadline_ms = max(write.deadline_ms for write in writes)
     return Proposal(command.SerializeToString(), deadline_ms, partial(_tell_each, writes))

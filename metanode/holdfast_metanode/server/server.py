@@ -17,6 +17,7 @@ from holdfast_metanode.services.calls.dispatcher import Dispatcher
 from holdfast_metanode.services.calls.key_uses import KeyUses
 from holdfast_metanode.services.calls.write_queue import WRITE, WriteQueue
 from holdfast_metanode.services.registry import routes_of
+from holdfast_metanode.upgrade.steps import Migration
 
 _LOOK_S = 0.5
 
@@ -31,6 +32,7 @@ class Server:
         metrics: RequestMetrics,
         key_uses: KeyUses,
         gate: TenantGate,
+        migration: Migration,
     ) -> None:
         self._member = member
         listen = member.config.member.listen
@@ -43,7 +45,8 @@ class Server:
             ) from error
         host, _, port = member.config.reached_at.rpartition(":")
         self.address = f"{host}:{sockets[0].getsockname()[1] if port == '0' else port}"
-        routes, dispatcher = routes_of(member), Dispatcher(member, metrics, key_uses, gate)
+        routes = routes_of(member)
+        dispatcher = Dispatcher(member, metrics, key_uses, gate, migration)
         key_pair = None if tls is None else lambda: tls.current().key_pair
         context = None if tls is None else lambda: tls.current().server_context
         writes = WriteQueue(member, dispatcher, routes[WRITE])

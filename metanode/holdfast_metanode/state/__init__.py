@@ -1,1 +1,1 @@
-"""The replicated state: tables, typed reads and writes, client sessions and feature levels."""
+"""The replicated state: tables, typed reads and writes, and client sessions."""

@@ -11,11 +11,13 @@ from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action, matches
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.state import key_history, levels, revocations, rights, tables
+from holdfast_metanode.state import key_history, revocations, rights, tables
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.rights import Rule, VolumeRights, covers_everything, grants
 from holdfast_metanode.state.sites.diverged import check_readable
 from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -45,7 +47,7 @@ def find_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | No
     if key is None or key.is_revoked or not has_current_role(reader, key.info):
         return None
     for rule in filter(rights.names_only_groups, key.info.scope.rules or [key.info.scope]):
-        if levels.has_level(reader, levels.REVOCATIONS):  # Earlier releases stored such rules.
+        if rules_in(reader).limits_groups:  # Earlier releases stored such rules.
             rule.topics.append("*")
     if not key.info.parent:
         return key
@@ -271,12 +273,11 @@ class Caller:
         if not self.covers_group(name):
             raise self._denied(f"use group {shortened(name)}", reason=Reason.GROUP_DENIED)
 
-    def require_group_member(self, name: str, level: int) -> None:
-        """Raises PermissionDenied unless the key may join a group and change its offsets, at the
-        feature level `level`. Any group could be another's, so a key that only reads a topic must
-        name it."""
+    def require_group_member(self, name: str, rules: Rules) -> None:
+        """Raises PermissionDenied unless the key may join a group and change its offsets. Any
+        group could be another's, so a key that only reads a topic must name it."""
         self.require_group(name)
-        if level >= levels.REVOCATIONS and not self._changes_groups:
+        if rules.limits_groups and not self._changes_groups:
             what = f"change group {shortened(name)}, as it only reads a topic and names no group"
             raise self._denied(f"{what} (`--group`)", reason=Reason.GROUP_DENIED)
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from holdfast_kvstore.cluster.map_codec import encode_map
-from holdfast_metanode.state import history, levels, recovery, tables
+from holdfast_metanode.state import history, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.view import MapCache
 from holdfast_metanode.store.interface import APPLIED, Store
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 
@@ -37,7 +38,7 @@ def continue_alone(store: Store, member_id: int, term: int, now_ms: int) -> None
         for other in sorted(others - {member_id}):
             change.retire_member(other)
         writer.delete(tables.u64_key(tables.FORMER_MEMBERS, member_id))
-        enter_recovery(change, now_ms, levels.LEVEL_MAX)
+        enter_recovery(change, now_ms, LEVEL_MAX)
         moved = records.AppliedRecord(
             index=position.index + 1,
             term=term + TERMS_SKIPPED,
@@ -52,7 +53,7 @@ def enter_recovery(change: Change, now_ms: int, level: int, cause: str = "") -> 
     cluster, writer = change.cluster(), change.writer
     cluster.level = level
     change.put_cluster(cluster)
-    if level >= levels.DISK_FAULTS:
+    if change.rules().detects_rollbacks:
         history.start_history(writer)
     record = recovery.recovery_of(change.reader)
     # Keep the first recovery's values: while the cluster waits, no data node sees its epoch.

@@ -8,7 +8,7 @@ from typing import Any
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.map_codec import encode_map
-from holdfast_metanode.state import levels, revocations, tables
+from holdfast_metanode.state import revocations, tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.hot_records import HotRecords
@@ -104,14 +104,14 @@ class Change(StateView):
 
     def revoke_tickets(self, tenant_number: int, key: ns.AccessKeyInfo) -> None:
         """Makes data nodes refuse the tickets of a key or role, and of those that end with it."""
-        if self.hot.level >= levels.REVOCATIONS:
+        if self.hot.rules.revokes_tickets:
             revocations.list_revoked(self.writer, tenant_number, key, self.now_ms)
             self.touch_view()
 
     def put_tenant_state(self, record: records.TenantRecord) -> None:
         """Stores a tenant whose state may have changed. Data nodes serve only active tenants."""
         self.put_tenant(record)
-        if self.hot.level >= levels.REVOCATIONS:
+        if self.hot.rules.revokes_tickets:
             self.touch_view()
 
     def put_map(self, value: ClusterMap) -> None:

@@ -11,6 +11,7 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
+from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto import command_pb2 as records
 
 _CALLERS_MAX = 4096
@@ -32,6 +33,10 @@ class HotRecords:
     def level(self) -> int:
         """The cluster's feature level. Raises Unavailable before the cluster was bootstrapped."""
         return self._view.cluster().level
+
+    @cached_property
+    def rules(self) -> Rules:
+        return self._view.rules()
 
     @cached_property
     def is_site(self) -> bool:

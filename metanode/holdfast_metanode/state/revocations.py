@@ -11,7 +11,8 @@ import struct
 from collections.abc import Iterator
 from itertools import takewhile
 
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -30,7 +31,7 @@ def holder_of(tenant_number: int, key_id: str, role_version: int = 0) -> int:
 
 def index_key(writer: Writer, key: records.AccessKeyRecord) -> None:
     """Notes that a key ends with its parent and with its role."""
-    if (rows := list(_index_rows(key))) and levels.has_level(writer, levels.REVOCATIONS):
+    if (rows := list(_index_rows(key))) and rules_in(writer).revokes_tickets:
         for row in rows:
             writer.put(row, b"")
 

@@ -9,7 +9,7 @@ timestamps. Beyond `SESSIONS_MAX`, the session that has been idle longest expire
 from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.hot_records import HotRecords
 from holdfast_proto import command_pb2 as records
@@ -101,7 +101,7 @@ class Sessions:
         """
         client_id, writer = command.client_id, self._writer
         prefix, seen_at_ms = _results_prefix(client_id), session.seen_at_ms
-        if command.is_only_open and self._hot.level >= levels.RECOVERY:
+        if command.is_only_open and self._hot.rules.keeps_only_result:
             writer.put_companion(prefix + _ONLY, result)
             growth = charge - session.only_result_bytes
             session.only_sequence, session.only_result_bytes = command.sequence, charge

@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeVar
 from holdfast_kvstore.namespace.tree import DIRECTORY, Tree
 from holdfast_kvstore.objects.limits import STORED_PATH_BYTES_MAX
 from holdfast_kvstore.triggers import EVENT_TYPE_PREFIX, RESET_KINDS, next_tick_ms
-from holdfast_metanode.state import levels
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
     count_changes,
@@ -68,7 +68,7 @@ class Step:
         self.waits_since_ms: int | None = None
         """Set if the next events must wait for a function: when that function was last active."""
         topic = topics.find_topic(reader, trigger.tenant_number, trigger.spec.topic)
-        is_ordered = levels.has_level(reader, levels.FUNCTIONS)
+        is_ordered = rules_in(reader).holds_for_functions
         self._inbox = topic if topic and is_ordered and functions.is_inbox(topic) else None
         self._sorts = 0
         if not trigger.volume_id:

@@ -11,7 +11,9 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import NotFound, Unavailable
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.store.interface import Reader, Store, read_applied
+from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 
@@ -53,6 +55,9 @@ class StateView:
 
     def bootstrapped(self) -> bool:
         return self.reader.get(tables.CLUSTER) is not None
+
+    def rules(self) -> Rules:
+        return rules_in(self.reader)
 
     def cluster(self) -> records.ClusterRecord:
         """Returns the cluster's record. Raises Unavailable before the bootstrap."""

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError
 
 from holdfast_kvstore.errors import Corrupt, NotFound, Unavailable
 from holdfast_kvstore.runtime.files import sync
-from holdfast_metanode.store.copies import Form, describe, sha256_of
+from holdfast_metanode.store.copies import describe, sha256_of
 from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint
 from holdfast_metanode.store.rows import DamageError
 
@@ -24,7 +24,7 @@ _CHECKPOINT = "checkpoint-"
 _DOWNLOAD = "download-"
 _TRASH = "trash-"
 _PARTIAL = ".partial"
-_SHA256 = "SHA256"
+SHA256 = "SHA256"
 
 
 class Checkpoints:
@@ -40,23 +40,16 @@ class Checkpoints:
         """The index of the newest checkpoint, even if it is damaged."""
         self.newest: Checkpoint | None = None
         """The newest checkpoint, unless it is damaged."""
-        self.form = Form(secret)
-        """The form of the newest checkpoint when the store was opened."""
         if found:
             self._drop_older()
             with suppress(DamageError, DecodeError, FileNotFoundError):
-                if (sha256 := self._intact_sha256()) is not None:
-                    checkpoint, self.form = describe(self.path, secret, sha256)
+                if (sha256 := sha256_of(self.path, secret)) == (self.path / SHA256).read_bytes():
+                    checkpoint = describe(self.path, secret, sha256)[0]
                     self.newest = checkpoint if checkpoint.index == self.index else None
 
     @property
     def path(self) -> Path:
         return self._folder / f"{_CHECKPOINT}{self.index}"
-
-    def _intact_sha256(self) -> bytes | None:
-        """Returns the checkpoint's hash, or None if it is wrong. Old releases recorded none."""
-        sha256, recorded = sha256_of(self.path, self._secret), self.path / _SHA256
-        return sha256 if not recorded.exists() or recorded.read_bytes() == sha256 else None
 
     def check(self) -> None:
         """Verifies the newest checkpoint, and stops offering it if it is damaged."""
@@ -84,7 +77,7 @@ class Checkpoints:
             self._drop_older()
         elif self.newest is None and self.index == checkpoint.index:
             # Replace the damaged checkpoint in place. A crash in between only leaves it damaged.
-            for name in (EXPORTED, _SHA256):
+            for name in (EXPORTED, SHA256):
                 (folder / name).replace(self.path / name)
             sync(self.path)
             self.newest = checkpoint
@@ -190,16 +183,11 @@ class Checkpoints:
             shutil.rmtree(path, ignore_errors=True)
 
 
-def seal(folder: Path, checkpoint: Checkpoint) -> None:
+def seal(folder: Path, sha256: bytes) -> None:
     """Records the hash of a verified copy beside it, and makes both durable."""
-    partial = folder / f"{_SHA256}{_PARTIAL}"
-    partial.write_bytes(checkpoint.sha256)
+    partial = folder / f"{SHA256}{_PARTIAL}"
+    partial.write_bytes(sha256)
     sync(partial)
-    partial.replace(folder / _SHA256)
+    partial.replace(folder / SHA256)
     sync(folder / EXPORTED)
     sync(folder)
-
-
-def is_sealed(folder: Path) -> bool:
-    """Returns whether `seal` has recorded a hash. Releases before row checksums recorded none."""
-    return (folder / _SHA256).exists()

@@ -22,9 +22,9 @@ import holdfast_native
 from holdfast_kvstore.errors import Closed, Corrupt, HoldfastError, NotFound
 from holdfast_kvstore.runtime.files import sync
 from holdfast_metanode.store import rows
-from holdfast_metanode.store.checkpoints import Checkpoints, is_sealed, seal
+from holdfast_metanode.store.checkpoints import Checkpoints, seal
 from holdfast_metanode.store.copies import ConfinedDamageError, Copies, Form, describe, sha256_of
-from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Reader, Transaction
+from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Transaction
 from holdfast_metanode.store.rows import DamageError
 from holdfast_metanode.store.view import View
 from holdfast_metanode.store.write_back import WriteBack
@@ -118,9 +118,6 @@ class LmdbStore:
         opened."""
         self.on_damage: Callable[[], None] = lambda: None
         """Called by any thread that meets damage. What it raises replaces the Corrupt error."""
-        self.copies_have_checksums: Callable[[Reader], bool] = lambda _reader: True
-        """Returns whether checkpoints get row checksums. They do not while some member may be too
-        old to read them."""
         self._folder = folder
         self._data_key = data_key
         self._form = Form(b"" if data_key is None else data_key.secret)
@@ -225,7 +222,7 @@ class LmdbStore:
     def take_checkpoint(self) -> Checkpoint:
         with self._checkpoints.scratch() as folder:
             checkpoint = self.export(folder)
-            seal(folder, checkpoint)
+            seal(folder, checkpoint.sha256)
             if checkpoint.index == self._checkpoints.index:
                 self._checkpoints.check()
             with self._publishing:
@@ -237,9 +234,7 @@ class LmdbStore:
 
     def export(self, folder: Path) -> Checkpoint:
         secret = self._form.secret
-        with self.read() as reader:
-            form = Form(secret, self.copies_have_checksums(reader))
-        self._copy_to(folder, form)
+        self._copy_to(folder, self._form)
         sync(folder / EXPORTED)
         sync(folder)
         return describe(folder, secret, sha256_of(folder, secret))[0]
@@ -283,17 +278,17 @@ class LmdbStore:
             self._checkpoints.receive(checkpoint, pieces, offset, folder)
             try:
                 staged, form = describe(folder, checkpoint.data_key, checkpoint.sha256)
-                if form.secret != secret:
-                    self._copies.convert(folder, form, Form(secret, form.has_checksums))
-                    staged, form = describe(folder, secret, sha256_of(folder, secret))
-                elif form.has_checksums:
+                if form == self._form:
                     self._copies.verify(folder)
-                self._fill(live, folder, form)
+                else:
+                    self._copies.convert(folder, form, self._form)
+                    staged = describe(folder, secret, sha256_of(folder, secret))[0]
+                shutil.copyfile(folder / EXPORTED, live / EXPORTED)
             except DamageError as error:
                 raise Corrupt(
                     f"checkpoint of index {checkpoint.index} is damaged: {error}: use another"
                 ) from error
-            seal(folder, staged)
+            seal(folder, staged.sha256)
             self.discard_staged()
             folder.rename(self._folder / f"{_INCOMING}{staged.index}")
             live.rename(self._folder / f"{_INCOMING}{staged.index}.live")
@@ -368,9 +363,7 @@ class LmdbStore:
                 elif checkpoints.newest is None:
                     self._copy_doubtful_checkpoint(folder, tolerates_damage)
                 else:
-                    self._fill(folder, checkpoints.path, checkpoints.form)
-                    if not is_sealed(checkpoints.path):
-                        seal(checkpoints.path, checkpoints.newest)
+                    shutil.copyfile(checkpoints.path / EXPORTED, folder / EXPORTED)
             except DamageError as error:
                 raise self._corrupt(f"in {checkpoints.path}, {error}") from error
             return self._adopt(folder)
@@ -387,13 +380,7 @@ class LmdbStore:
             if not (tolerates_damage and describe(path, b"", b"")[1].has_checksums):
                 raise
             self.damage = str(error)
-            self._fill(folder, path, self._form)
-
-    def _fill(self, live: Path, checkpoint: Path, form: Form) -> None:
-        if form.has_checksums:
-            shutil.copyfile(checkpoint / EXPORTED, live / EXPORTED)
-        else:
-            self._copies.rewrite(checkpoint, form, live, self._form)
+            shutil.copyfile(path / EXPORTED, folder / EXPORTED)
 
     def _adopt(self, complete: Path) -> Live:
         numbers = [_live_number(path) for path in self._folder.glob(f"{_LIVE}*")]

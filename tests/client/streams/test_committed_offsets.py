@@ -3,9 +3,8 @@
 import pytest
 
 import holdfast
-from holdfast_gateways.kafka.apis import commits
 from holdfast_kvstore.streams import limits
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.streams import offsets
 from holdfast_proto import accounts_pb2
 from holdfast_proto.streams_pb2 import GroupMembership
@@ -142,15 +141,9 @@ def test_a_retention_below_a_second_is_refused(world):
 
 
 def test_below_level_10_the_released_rules_hold(monkeypatch):
-    monkeypatch.setattr(levels, "LEVEL_MAX", levels.RECOVERY)
     monkeypatch.setattr(offsets, "GROUPS_MAX", 1)
-    world = WithTopics()
+    world = WithTopics(level=9)
     producer = holdfast.Streams(world).new_producer_id() - (2 << 31)  # It is 2 s older.
-    topic = world.topic()
+    world.topic()
     assert world.send(producer, 5, 9) == [0, "out_of_order_sequence"]
     assert (commit(world, "g"), commit(world, "other")) == ([], ["quota_exceeded"])
-    with pytest.raises(holdfast.HoldfastError, match="level 10"):
-        topic.configure(offsets_retention_ms=DAY_MS)
-    # For a negative offset, the Kafka gateway deletes the stored one.
-    failed = commits._store(world, "g", {("t", 0): (-2, ""), ("t", 1): (-2, "")})
-    assert list(failed) == [("t", 1)] and world.streams.groups("t") == []

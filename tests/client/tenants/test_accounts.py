@@ -7,8 +7,9 @@ import pytest
 from holdfast._volumes.data import reading, writing
 from holdfast.errors import QuotaExceeded
 from holdfast_metanode.commands.tenants import delete_tenant
-from holdfast_metanode.state import levels, tables
-from holdfast_metanode.state.accounting import census, owners
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.accounting import owners
+from holdfast_metanode.upgrade import census
 from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -53,16 +54,14 @@ def test_every_table_has_a_rule():
 
 @pytest.mark.parametrize("seed", range(3))
 def test_rows_of_an_earlier_level_are_counted_while_the_tenant_goes_on(monkeypatch, seed):
-    with monkeypatch.context() as patch:
-        patch.setattr(levels, "LEVEL_MAX", levels.VOLUMES)
-        cluster = InProcess()
+    cluster = InProcess(level=8)
     chance, volumes = random.Random(seed), [cluster.volume("first", create=True)]
     for _ in range(80):
         change_something(cluster, volumes, chance)
     assert not cluster.rows(tables.ACCOUNTS) | cluster.rows(tables.OWNERS), "old members have none"
     monkeypatch.setattr(census, "_RECORDS_PER_STEP", 2)
     monkeypatch.setattr(census, "_ROWS_PER_STEP", 17)
-    cluster.rig.apply(raise_level=records.RaiseLevel(level=levels.RECOVERY))
+    cluster.rig.apply(raise_level=records.RaiseLevel(level=9))
 
     def is_complete():
         with cluster.rig.store.read() as reader:

@@ -3,7 +3,6 @@
 import pytest
 
 import holdfast
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from tests.support.volumes.in_process import InProcess
 
@@ -116,15 +115,13 @@ def test_states_that_cannot_be_compared_are_refused(in_process, origin):
 
 
 def test_volumes_from_below_level_10_are_compared_and_their_old_clones_not_merged(dict_transfers):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(levels, "LEVEL_MAX", levels.RECOVERY)
-        cluster = InProcess()
+    cluster = InProcess(level=9)
     origin = cluster.volume("origin", create=True)
     origin.batch.put(dict.fromkeys(["a/b/edited", "a/b/linked", "a/moved", "c/kept"], b"old"))
     origin.link("a/b/linked", "c/link")
     snapshot, old = origin.snapshot("before"), origin.clone("old")
     origin.append("a/b/edited", b"!")
-    cluster.rig.apply(raise_level=records.RaiseLevel(level=levels.MERGES))
+    cluster.rig.apply(raise_level=records.RaiseLevel(level=10))
     assert (
         changes(snapshot.diff(origin)) == changes(old.diff(origin)) == [("changed", "a/b/edited")]
     )

@@ -14,7 +14,7 @@ from holdfast_metanode.cluster.scan_results import ScanResult
 from holdfast_metanode.commands.files import multipart
 from holdfast_metanode.controller.scan.lost_files import LostFiles
 from holdfast_metanode.controller.scan.pages import Pages
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog, extent_tree, reads
 from holdfast_metanode.state.sites import differences
 from holdfast_proto import command_pb2 as records
@@ -91,9 +91,7 @@ def test_an_overwrite_and_a_small_read_touch_little_of_a_long_layout(in_process,
 
 
 def test_level_8_keeps_extents_in_the_inode_and_its_limit(dict_transfers, monkeypatch):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(levels, "LEVEL_MAX", levels.VOLUMES)
-        cluster = InProcess()
+    cluster = InProcess(level=8)
     data = cluster.volume("data", create=True)
     monkeypatch.setattr(extent_tree, "EXTENTS_MAX", 3000)
     scatter(data, "image", 3000)
@@ -101,7 +99,7 @@ def test_level_8_keeps_extents_in_the_inode_and_its_limit(dict_transfers, monkey
         data.write("image", MIB // 2, b"more")
     assert not cluster.rows(tables.EXTENT_PAGES)
     before = layout_of(cluster, "image")
-    cluster.rig.apply(raise_level=records.RaiseLevel(level=levels.RECOVERY))
+    cluster.rig.apply(raise_level=records.RaiseLevel(level=9))
     data.write("image", MIB // 2, b"more")
     assert layout_of(cluster, "image")[1:] == before
     monkeypatch.setattr(extent_tree, "PAGED_EXTENTS_MAX", 3001)

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 import holdfast
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_proto import command_pb2 as records
 from tests.support.rounds import draw_seed, rounds
 from tests.support.volumes.in_process import InProcess
@@ -95,16 +95,14 @@ def test_an_early_snapshot_does_not_step_over_all_later_names(in_process):
 
 
 def test_snapshots_of_level_8_are_indexed_after_the_upgrade(dict_transfers):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(levels, "LEVEL_MAX", levels.VOLUMES)
-        cluster = InProcess()
+    cluster = InProcess(level=8)
     volume = cluster.volume("data", create=True)
     volume.batch.put(FILES)
     take_snapshots(volume, range(40))
     cluster.collect_all()
     assert cluster.rows(tables.LAYER_INDEX) == cluster.rows(tables.INDEX_QUEUE) == {}
     before = costs(cluster, volume)[0]
-    cluster.rig.apply(raise_level=records.RaiseLevel(level=levels.RECOVERY))
+    cluster.rig.apply(raise_level=records.RaiseLevel(level=9))
     cluster.collect_all()
     cluster.check_references()
     assert costs(cluster, volume)[0] < before / 4

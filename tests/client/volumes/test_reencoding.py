@@ -85,16 +85,11 @@ def check_files(volume, files=FILES):
 
 
 @contextmanager
-def client_of_release_2(tenant):
-    """That release neither asks where to put chunks, nor where they have gone."""
+def blind_client(tenant):
+    """It never asks where chunks have gone, so it shows what the spaces that it knows hold."""
     with tenant.connect() as cluster:
         namespace = cluster._namespace()
-        write, read = namespace.writes._send, namespace.reads._send
-
-        def send_writes(operations):
-            for operation in operations:
-                operation.takes_spaces = False
-            return write(operations)
+        read = namespace.reads._send
 
         def send_reads(operations):
             for operation in operations:
@@ -102,7 +97,7 @@ def client_of_release_2(tenant):
                     operation.kind = operation.KIND_UNSPECIFIED
             return read(operations)
 
-        namespace.writes._send, namespace.reads._send = send_writes, send_reads
+        namespace.reads._send = send_reads
         yield cluster
 
 
@@ -117,7 +112,7 @@ def test_everything_in_a_volume_survives_two_lost_nodes_afterwards(tenant):
     volume.put("d/5000", DATA[:6_000])
     upload = volume.create_upload("uploaded")
     upload.put_part(1, DATA[:100_000])
-    with tenant.connect() as other, client_of_release_2(tenant) as old:
+    with tenant.connect() as other, blind_client(tenant) as old:
         stale, blind = other.volume("v"), old.volume("v")
         for number in range(4):  # A run of small puts leaves spare slices of the old pool.
             stale.put(f"run/{number}", DATA[:9_000])
@@ -150,7 +145,7 @@ def is_gone(volume, path):
     try:
         with volume.open(path) as file:
             file.read(1)
-    except holdfast.Corrupt:
+    except (holdfast.Corrupt, holdfast.NotFound):  # The spaces go with their last chunks.
         return True
     return False
 
@@ -170,7 +165,7 @@ def test_a_clone_keeps_its_own_redundancy_and_the_tenant_pays_for_what_is_stored
     tenant.wait_for_stored((7 + 3 * 6) * MIB)
     assert (volume.info().used_bytes, clone.info().redundancy) == (7 * MIB, "mirror:3")
     kill_after_repair(tenant.local, 0, 1)
-    with client_of_release_2(tenant) as old:
+    with blind_client(tenant) as old:
         assert old.volume("clone").get("shared") == DATA[: 2 * MIB]
         assert old.volume("sibling").get("copy") == DATA[: 4 * MIB]
     shared_cluster.restore(tenant.local)
@@ -180,24 +175,6 @@ def test_a_clone_keeps_its_own_redundancy_and_the_tenant_pays_for_what_is_stored
     assert volume.check().ok
     cluster.delete_volume("v", force=True)
     tenant.wait_for_stored(0)
-
-
-@pytest.mark.full
-def test_what_a_client_of_release_2_writes_to_the_former_pool_is_re_encoded(tenant):
-    volume = tenant.cluster.volume("v", create=True, redundancy="single")
-    volume.put("first", DATA[:MIB])
-    with client_of_release_2(tenant) as old:
-        stale = old.volume("v")
-        volume.update(redundancy="mirror:2")
-        finish(volume.info)
-        fresh = old.volume("v")
-        stale.put("stale", DATA[MIB : 2 * MIB])
-        fresh.put("fresh", DATA[2 * MIB : 3 * MIB])
-        files = {n: DATA[at * MIB :][:MIB] for at, n in enumerate(("first", "stale", "fresh"))}
-        check_files(volume, files)
-        tenant.wait_for_stored(6 * MIB)
-        kill_after_repair(tenant.local, 0)
-        check_files(fresh, files)
 
 
 def test_a_change_waits_for_room_and_can_be_changed_again(tenant):
@@ -239,8 +216,8 @@ def test_a_topic_is_re_encoded_while_it_is_written_and_merged(tenant):
     ]
     for value in values[:6]:
         topic.produce(value)
-    with client_of_release_2(tenant) as old:
-        stale = old.topic("t")
+    with tenant.connect() as other:
+        stale = other.topic("t")
         stale.produce(values[6])
         assert topic.configure(redundancy="mirror:3").reencoding.source == "single"
         stale.produce(values[7])

@@ -6,18 +6,14 @@ import random
 import pytest
 
 import holdfast
-from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.data import transfer
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.objects import extents
-from holdfast_kvstore.objects.slices import CHUNK_BYTES, FITTED_LEVEL, STANDARD_CLASSES
-from holdfast_metanode.controller.topics.segment_data import fitted_to
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, STANDARD_CLASSES
 from holdfast_metanode.state.namespace import catalog
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
-from holdfast_proto import streams_pb2
 from tests.support.metanode.rig import MachineRig
 from tests.support.patience import PATIENT
 
@@ -77,40 +73,12 @@ def test_appends_to_a_topic_use_a_fitted_class(client, monkeypatch):
     assert [record.value for record in topic.read(0)] == [SMALL] * 3
 
 
-def test_the_leader_writes_fitted_classes_only_where_a_client_has():
-    def segment(size_class):
-        extent = extents.FileExtent(0, 1, 0, bytes(16), size_class, 1)
-        return streams_pb2.Segment(extent=extents.pack([extent]))
-
-    topic, inline = streams_pb2.TopicRecord(redundancy="ec:4+2"), streams_pb2.Segment(inline=b"x")
-    assert fitted_to(topic, [inline, segment(STANDARD_CLASSES - 1)]) == ""
-    assert fitted_to(topic, [inline, segment(STANDARD_CLASSES)]) == "ec:4+2"
-
-
-def test_only_unshared_volumes_at_the_level_get_the_fitted_classes(in_process):
+def test_only_unshared_volumes_get_the_fitted_classes(in_process):
     record = ns.VolumeRecord(spaces=range(STANDARD_CLASSES))
     assert in_process.classes_to_write(record) == len(CHUNK_BYTES)
     assert in_process.classes_to_write(ns.VolumeRecord(spaces=range(4))) == 4
     shared = ns.VolumeRecord(spaces=record.spaces, home="eu")
     assert in_process.classes_to_write(shared) == STANDARD_CLASSES
-    in_process.session.level = FITTED_LEVEL - 1
-    assert in_process.classes_to_write(record) == STANDARD_CLASSES
-
-
-def test_an_older_client_is_told_to_upgrade_for_fitted_chunks_only(client, volume):
-    volume.batch.put({"fitted": SMALL, "standard": DATA})
-    opens = [
-        ns.ReadOperation(kind=ns.ReadOperation.OPEN, volume=volume._id, path=path)
-        for path in ("fitted", "standard")
-    ]
-    call = volume._namespace.call
-    refused, opened = call(methods.READ_FILES, ns.ReadBatch(operations=opens)).results
-    assert "upgrade it" in refused.error.message
-    assert (refused.entry.inode.extents, opened.HasField("error")) == (b"", False)
-    client.topic("older-reader", create=True).produce(SMALL, partition=0)
-    item = streams_pb2.FetchRequest.Item(topic="older-reader", max_bytes=1 << 20)
-    (refused,) = call(methods.FETCH, streams_pb2.FetchRequest(items=[item])).items
-    assert ("upgrade it" in refused.error.message, len(refused.segments)) == (True, 0)
 
 
 @pytest.mark.full
@@ -134,7 +102,7 @@ def test_the_chunks_of_fitted_classes_are_collected():
 
 def test_raising_the_level_gives_existing_pools_the_fitted_classes():
     rig = MachineRig()
-    rig.apply(raise_level=records.RaiseLevel(level=FITTED_LEVEL - 1))
+    rig.apply(raise_level=records.RaiseLevel(level=8))
     nodes = [rig.join(takes_durable=True) for _ in range(6)]
     for node in nodes:
         state = records.SetNodeState(node=node, incarnation=1, state=meta.NODE_STATE_UP)
@@ -154,7 +122,7 @@ def test_raising_the_level_gives_existing_pools_the_fitted_classes():
         return bool(rig.apply(write_files=batch).batch.results[0].slices)
 
     assert not may_allocate(STANDARD_CLASSES)
-    rig.apply(raise_level=records.RaiseLevel(level=FITTED_LEVEL))
+    rig.apply(raise_level=records.RaiseLevel(level=9))
     assert may_allocate(len(CHUNK_BYTES) - 1)
     assert not may_allocate(len(CHUNK_BYTES))
     with rig.machine.view() as view:
@@ -162,7 +130,7 @@ def test_raising_the_level_gives_existing_pools_the_fitted_classes():
         numbers = catalog.chunk_spaces(view.reader, stored)
         specs = [SpaceSpec.decode(view.space_of_number(tenant, it).spec) for it in numbers]
         assert view.counters().durable_spaces == len(CHUNK_BYTES)
-    assert len(stored.spaces) == STANDARD_CLASSES, "clients of 0.2.0 count these"
+    assert len(stored.spaces) == STANDARD_CLASSES
     assert tuple(spec.block_bytes for spec in specs) == CHUNK_BYTES
     terms = {(str(spec.redundancy), spec.write_quorum) for spec in specs[STANDARD_CLASSES:]}
     assert terms == {("ec:4+2", 5)}

@@ -4,7 +4,7 @@ import pytest
 
 import holdfast
 from holdfast_metanode.state import key_history, tables
-from holdfast_metanode.store import MemoryStore
+from tests.support.metanode.memory_store import MemoryStore
 
 DATA = bytes(range(256)) * 8
 

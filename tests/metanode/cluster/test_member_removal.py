@@ -13,7 +13,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import remove_member
 from holdfast_metanode.commands.machine import Applied
 from holdfast_metanode.raft.requests import MemberStep
-from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 from tests.support.metanode.rig import MachineRig

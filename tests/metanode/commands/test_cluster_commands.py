@@ -14,9 +14,9 @@ from holdfast_kvstore.security.tickets import key_id
 from holdfast_metanode.commands.machine import Applied, StateMachine
 from holdfast_metanode.commands.operation import Operation
 from holdfast_metanode.commands.registry import OPERATIONS
-from holdfast_metanode.state import levels, tables
-from holdfast_metanode.store import MemoryStore
+from holdfast_metanode.state import tables
 from holdfast_proto import command_pb2 as records
+from tests.support.metanode.memory_store import MemoryStore
 from tests.support.metanode.rig import MachineRig
 
 
@@ -85,8 +85,7 @@ def test_signing_keys_overlap_while_they_change() -> None:
     rig = MachineRig()
     (first,) = rig.map().ticket_keys
     command = records.SetSigningKey(signing_key=b"n" * 32)
-    assert "needs cluster level 6" in rig.refusal(set_signing_key=command).message
-    rig.apply(raise_level=records.RaiseLevel(level=levels.QUOTAS_AND_KEY_ROTATION))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.apply(set_signing_key=command)
     keys = rig.map().ticket_keys
     assert len(keys) == 2
@@ -99,7 +98,7 @@ def test_signing_keys_overlap_while_they_change() -> None:
 
 def test_a_signing_key_goes_only_once_its_tickets_have_ended() -> None:
     rig = MachineRig()
-    rig.apply(raise_level=records.RaiseLevel(level=levels.QUOTAS_AND_KEY_ROTATION))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     (first,) = rig.map().ticket_keys
     rig.apply(set_signing_key=records.SetSigningKey(signing_key=b"n" * 32, pause_s=690))
     both = rig.map().ticket_keys
@@ -130,7 +129,7 @@ def test_fault_in_an_operation_undoes_the_whole_turn(monkeypatch: pytest.MonkeyP
     def broken(change: object, operation: object) -> records.Result:
         raise ZeroDivisionError
 
-    monkeypatch.setitem(OPERATIONS, "delete_tenant", Operation("delete_tenant", 1, broken))
+    monkeypatch.setitem(OPERATIONS, "delete_tenant", Operation("delete_tenant", broken))
     good = records.Command(version=1, create_tenant=records.CreateTenant(name="a"))
     bad = records.Command(version=1, delete_tenant=records.DeleteTenant(name="a"))
     entries = [

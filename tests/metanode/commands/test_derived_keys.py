@@ -6,7 +6,6 @@ import pytest
 
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_kvstore.objects.limits import DERIVED_KEY_PERIOD_MS, DERIVED_KEYS_MAX
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from tests.support.metanode.rig import MachineRig
@@ -14,7 +13,7 @@ from tests.support.metanode.rig import MachineRig
 
 def test_a_parent_derives_a_limited_number_of_keys_in_each_period():
     rig = MachineRig()
-    rig.apply(raise_level=records.RaiseLevel(level=levels.VOLUMES))
+    rig.apply(raise_level=records.RaiseLevel(level=8))
     tenant = rig.create_tenant("a").number
 
     def create(name, **fields):

@@ -13,7 +13,6 @@ from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, SpaceMi
 from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.services.tenants.new_space import check_new_space
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.topology.requirements import is_durably_placed
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -62,25 +61,12 @@ def delete(rig: MachineRig, name: str = "s") -> None:
 def rig() -> MachineRig:
     """Seven nodes with flash and a tenant."""
     rig = MachineRig(groups=32, width=3)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.DURABLE))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     for _ in range(7):
         join(rig)
     rig.place()
     return rig
-
-
-def test_durable_spaces_and_their_nodes_need_their_cluster_level() -> None:
-    rig = MachineRig()
-    rig.apply(raise_level=records.RaiseLevel(level=levels.SHARDS))
-    rig.create_tenant("a")
-    space = records.CreateSpace(
-        tenant_number=1, name="s", block_bytes=4096, storage_class="durable"
-    )
-    early = rig.refusal(version=levels.SHARDS, create_space=space)
-    assert "create_space needs cluster level 4, but the cluster is at 3" in early.message
-    node = records.JoinNode(incarnation=1, tcp_address="127.0.0.1:1", takes_durable=True)
-    assert "needs cluster level 4" in rig.refusal(join_node=node).message
 
 
 def test_a_put_counts_with_all_owners_unless_the_space_says_otherwise(rig: MachineRig) -> None:
@@ -129,7 +115,7 @@ def test_what_survives_no_failure_is_made_only_by_force(
 
 def test_too_few_nodes_with_flash_are_refused_with_the_figures() -> None:
     rig = MachineRig(groups=32, width=3)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.DURABLE))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     for number in range(7):
         join(rig, takes_durable=number < 5)
@@ -220,7 +206,7 @@ def test_shards_need_nodes_that_groups_are_placed_on(rig: MachineRig) -> None:
 
 def test_a_quorum_that_no_nodes_can_make_up_is_refused_before_the_space_is_there() -> None:
     rig = MachineRig(groups=32, width=3)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.DURABLE))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     for number in range(3):
         join(rig, takes_durable=number < 2)

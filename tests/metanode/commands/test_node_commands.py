@@ -17,7 +17,6 @@ from holdfast_kvstore.errors import (
     StaleEpoch,
 )
 from holdfast_metanode.services.operators.node_info import check_drain
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.support.metanode.rig import MachineRig
@@ -174,16 +173,10 @@ def test_an_undrained_node_gets_groups_again() -> None:
     rig.place()
     finish_moves(rig, {node.id: 1 for node in rig.map().nodes})
     undrain = records.UndrainNode(node=2)
-    early = rig.refusal(version=2, undrain_node=undrain)
-    assert isinstance(early, FailedPrecondition)
-    assert "needs cluster level 2, but the cluster is at 1" in early.message
-    # A member that logged it without its level would be the only one that knows it.
-    assert isinstance(rig.refusal(undrain_node=undrain), FailedPrecondition)
-    rig.apply(raise_level=records.RaiseLevel(level=2))
     rig.apply(drain_node=records.DrainNode(node=2))
     rig.place()
     assert rig.map().groups_of(2).size == 0
-    rig.apply(version=2, undrain_node=undrain)
+    rig.apply(undrain_node=undrain)
     assert rig.map().node(2).state is NodeState.UP
     rig.place()
     check_moves(rig)
@@ -191,11 +184,11 @@ def test_an_undrained_node_gets_groups_again() -> None:
     finish_moves(rig, {node.id: 1 for node in rig.map().nodes})
     assert rig.map().moving_groups == 0
     epoch = rig.map().epoch
-    rig.apply(version=2, undrain_node=undrain)
+    rig.apply(undrain_node=undrain)
     assert rig.map().epoch == epoch
     set_state(rig, 2, NodeState.DOWN)
     set_state(rig, 2, NodeState.OUT)
-    assert isinstance(rig.refusal(version=2, undrain_node=undrain), FailedPrecondition)
+    assert isinstance(rig.refusal(undrain_node=undrain), FailedPrecondition)
 
 
 def test_a_refused_removal_counts_as_status_does_and_names_the_option() -> None:
@@ -305,10 +298,8 @@ def test_split_keeps_owners_and_moves() -> None:
     assert isinstance(rig.refusal(split_groups=records.SplitGroups(factor=0)), InvalidArgument)
 
 
-@pytest.mark.parametrize("level", [levels.DURABLE, levels.SPLIT_MOVES])
-def test_report_from_before_a_split_does_not_end_moves_of_other_blocks(level: int) -> None:
+def test_report_from_before_a_split_does_not_end_moves_of_other_blocks() -> None:
     rig = MachineRig(groups=8)
-    rig.apply(raise_level=records.RaiseLevel(level=level))
     rig.join(), rig.place(), rig.join()
     before = rig.place()
     with rig.machine.view() as view:
@@ -317,8 +308,7 @@ def test_report_from_before_a_split_does_not_end_moves_of_other_blocks(level: in
     rig.apply(split_groups=records.SplitGroups(factor=2))
     split = rig.map()
     rig.apply(moves_done=report)
-    # Members of older builds end some of them: below the level all must do alike.
-    assert (rig.map() == split) == (level >= levels.SPLIT_MOVES)
+    assert rig.map() == split
     finish_moves(rig, {1: 1, 2: 1})
     assert (rig.map().previous == HOLE).all()
 

@@ -4,7 +4,7 @@ import pytest
 
 from holdfast_datanode.cluster.view import View
 from holdfast_metanode.cluster.updates import NodeUpdates
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.revocations import holder_of
 from holdfast_proto import accounts_pb2
@@ -38,7 +38,7 @@ def suspend(rig, suspended):
 
 @pytest.mark.parametrize("as_delta", [True, False])
 def test_a_node_refuses_a_key_and_its_derived_keys_until_their_tickets_are_over(as_delta):
-    rig, updates, node = rig_at(levels.REVOCATIONS), NodeUpdates(), FakeNode()
+    rig, updates, node = rig_at(11), NodeUpdates(), FakeNode()
     served = View(1, node)
 
     def refused():
@@ -65,7 +65,7 @@ def test_a_node_refuses_a_key_and_its_derived_keys_until_their_tickets_are_over(
 
 
 def test_the_log_of_an_earlier_level_is_applied_as_before():
-    rig = rig_at(levels.REVOCATIONS - 1)
+    rig = rig_at(10)
     with rig.machine.view() as view:
         version = view.counters().view_version
     create(rig, A)
@@ -77,7 +77,7 @@ def test_the_log_of_an_earlier_level_is_applied_as_before():
 
 
 def test_a_stored_key_that_names_only_groups_loses_volumes_with_the_level():
-    rig = rig_at(levels.REVOCATIONS - 1)
+    rig = rig_at(10)
     create(rig, A, scope=ns.AccessScope(groups=["g"], actions=["read"]))
 
     def covers():
@@ -86,5 +86,5 @@ def test_a_stored_key_that_names_only_groups_loses_volumes_with_the_level():
         return caller.covers_topic("a"), caller.covers_volume("a"), caller.covers_space("a")
 
     assert covers() == (True, True, True)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.REVOCATIONS))
+    rig.apply(raise_level=records.RaiseLevel(level=11))
     assert covers() == (True, False, False)

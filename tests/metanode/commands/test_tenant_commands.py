@@ -18,7 +18,6 @@ from holdfast_kvstore.errors import (
     SpaceMismatch,
 )
 from holdfast_metanode.auth.api_keys import hash_key, matches
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.support.metanode.rig import MachineRig
@@ -84,8 +83,7 @@ def test_two_keys_while_rotating(rig: MachineRig) -> None:
 def test_qos_changes_only_the_given_settings_and_updates_the_view(rig: MachineRig) -> None:
     rig.create_tenant("a")
     limit = meta.TenantQosRequest(name="a", max_ops=7)
-    assert "needs cluster level 8" in rig.refusal(set_tenant_qos=limit).message
-    rig.apply(raise_level=records.RaiseLevel(level=levels.VOLUMES))
+    rig.apply(raise_level=records.RaiseLevel(level=8))
     with rig.machine.view() as view:
         before = view.counters().view_version
     assert rig.apply(set_tenant_qos=limit).tenant.qos == meta.TenantQos(weight=1, max_ops=7)
@@ -101,9 +99,7 @@ def test_qos_changes_only_the_given_settings_and_updates_the_view(rig: MachineRi
 def test_a_limit_is_changed_and_data_nodes_are_to_look_again(rig: MachineRig) -> None:
     rig.create_tenant("a")
     command = records.SetTenantLimit(name="a", limit_bytes=1 << 30)
-    early = rig.refusal(set_tenant_limit=command)
-    assert "set_tenant_limit needs cluster level 6, but the cluster is at 1" in early.message
-    rig.apply(raise_level=records.RaiseLevel(level=levels.QUOTAS_AND_KEY_ROTATION))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     with rig.machine.view() as view:
         before = view.counters().view_version
     assert rig.apply(set_tenant_limit=command).tenant.limit_bytes == 1 << 30
@@ -164,7 +160,7 @@ def test_space_fields_are_checked(rig: MachineRig) -> None:
 def sharded() -> MachineRig:
     """A cluster at the level of shards with a tenant and five nodes that are up."""
     rig = MachineRig(groups=8, width=3)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.SHARDS))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     for _ in range(5):
         up(rig, rig.join())
@@ -175,18 +171,6 @@ def sharded() -> MachineRig:
 def up(rig: MachineRig, node: int, state: NodeState = NodeState.UP) -> None:
     command = records.SetNodeState(node=node, incarnation=1, state=meta.NodeState.ValueType(state))
     rig.apply(set_node_state=command)
-
-
-def test_spaces_of_shards_need_their_cluster_level() -> None:
-    rig = MachineRig()
-    rig.create_tenant("a")
-    command = records.CreateSpace(tenant_number=1, name="s", block_bytes=4096, redundancy="ec:4+2")
-    for version in (1, levels.SHARDS):
-        early = rig.refusal(version=version, create_space=command)
-        assert isinstance(early, FailedPrecondition)
-        assert "create_space needs cluster level 3, but the cluster is at 1" in early.message
-    with rig.machine.view() as view:
-        assert view.counters().spaces == 0
 
 
 def test_rows_become_as_wide_as_a_space_needs_them_and_never_narrower(
@@ -204,7 +188,7 @@ def test_rows_become_as_wide_as_a_space_needs_them_and_never_narrower(
 
 def test_mirrors_widen_rows_too() -> None:
     rig = MachineRig(width=2)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.SHARDS))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     create_space(rig, redundancy="mirror:3")
     assert rig.map().width == 3
@@ -255,7 +239,7 @@ def test_too_few_hosts_are_refused_unless_forced(sharded: MachineRig) -> None:
 
 def test_rows_are_no_wider_than_one_command_of_the_log_can_carry() -> None:
     rig = MachineRig(groups=600_000, width=3)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.SHARDS))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     for _ in range(6):
         rig.join()

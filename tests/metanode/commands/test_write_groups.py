@@ -9,18 +9,19 @@ import pytest
 
 from holdfast_metanode.commands.files import batch
 from holdfast_metanode.commands.machine import CHANGE_LOG, Applied, StateMachine
-from holdfast_metanode.commands.registry import level_of
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import owners
 from holdfast_metanode.state.namespace import editor
-from holdfast_metanode.store import LmdbStore, MemoryStore
+from holdfast_metanode.store import LmdbStore
 from holdfast_metanode.store.interface import APPLIED
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_native import EncryptionKey
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2 import WriteOperation
 from tests.metanode.commands.random_log import RandomLog
 from tests.support.metanode.accounts import check_accounts
+from tests.support.metanode.memory_store import MemoryStore
 from tests.support.rounds import draw_seed, rounds
 
 Kind = ns.WriteOperation
@@ -36,12 +37,12 @@ def random_log(level):
 
 @pytest.fixture(scope="module")
 def log():
-    return random_log(levels.RECOVERY)
+    return random_log(9)
 
 
 def group_of(parts):
     group = records.WriteGroup(parts=[part.SerializeToString() for part in parts])
-    return records.Command(version=levels.RECOVERY, write_group=group)
+    return records.Command(version=9, write_group=group)
 
 
 def results_of(result):
@@ -100,7 +101,7 @@ def test_a_machine_that_is_opened_again_gives_the_same_results_and_rows(log, tmp
         check_replay(log, store, log.commands, reopens=True)
 
 
-@pytest.mark.parametrize("level", [levels.VOLUMES, levels.LEVEL_MAX])
+@pytest.mark.parametrize("level", [8, LEVEL_MAX])
 def test_a_member_that_copies_rows_ends_like_one_that_runs_every_command(level, tmp_path):
     log, draw, copied = random_log(level), random.Random(2), 0
     entries = [Applied(n, 1, it.SerializeToString()) for n, it in enumerate(log.commands, 2)]
@@ -141,7 +142,7 @@ def part(log, kind, path, client=b"c"):
 
 def test_a_restart_does_not_change_how_far_a_group_trims_a_long_change_log(monkeypatch):
     monkeypatch.setattr(editor, "_TRIMMED_CHANGES_MAX", 8)
-    log = RandomLog(0, levels.RECOVERY)
+    log = RandomLog(0, 9)
     log._manage(1, "update", name="plain", changes_kept=1000)
     for number in range(100):
         log.raw(part(log, Kind.PUT, f"old-{number}", b"old-%d" % number))
@@ -162,7 +163,7 @@ def test_a_bug_in_one_part_undoes_only_that_part(monkeypatch):
         applied.editor(log.volumes[1][0]).count(5, 5)
         raise ZeroDivisionError
 
-    log = RandomLog(0, levels.RECOVERY)
+    log = RandomLog(0, 9)
     broken = replace(batch.FILE_OPERATIONS[WriteOperation.MKDIR], handler=fail_late)
     monkeypatch.setitem(batch.FILE_OPERATIONS, WriteOperation.MKDIR, broken)
     before = list(log.commands)
@@ -174,7 +175,7 @@ def test_a_bug_in_one_part_undoes_only_that_part(monkeypatch):
 
 
 def test_a_group_wakes_the_followers_of_its_volumes_and_no_other_watcher():
-    log = RandomLog(0, levels.RECOVERY)
+    log = RandomLog(0, 9)
     log.machine.appended_to.clear()
     changes = log.machine.cluster_changes
     log.raw(group_of([part(log, Kind.PUT, "a", b"a"), part(log, Kind.PUT, "b", b"b")]))
@@ -183,9 +184,8 @@ def test_a_group_wakes_the_followers_of_its_volumes_and_no_other_watcher():
 
 
 def test_a_group_is_refused_below_its_level():
-    log = RandomLog(0, levels.VOLUMES)
+    log = RandomLog(0, 8)
     group, rows = group_of([part(log, Kind.PUT, "a")]), rows_of(log.store)
-    assert level_of(group) == levels.RECOVERY
     (result,) = results_of(log.raw(group))
     assert "needs cluster level 9" in result.failure.message
     assert rows_of(log.store) == rows

@@ -6,7 +6,6 @@ import numpy as np
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, NodeState
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.topology.requirements import has_places
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -157,7 +156,7 @@ def test_a_plan_that_was_refused_is_made_again() -> None:
 
 def test_rows_that_became_wider_are_filled_at_once_and_nothing_moves() -> None:
     rig, planner = MachineRig(width=3), PlacementPlanner(10_000)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.SHARDS))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     for _ in range(5):
         join(rig)
@@ -183,7 +182,7 @@ def test_rows_that_became_wider_are_filled_at_once_and_nothing_moves() -> None:
 
 def test_wide_rows_are_not_given_to_a_node_that_is_down() -> None:
     rig, planner = MachineRig(width=3), PlacementPlanner(0)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.SHARDS))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     rig.create_tenant("a")
     nodes = [join(rig) for _ in range(7)]
     assert install(rig, planner)

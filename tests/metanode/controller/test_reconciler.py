@@ -20,7 +20,7 @@ from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.config import parse_config
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.raft.interfaces import RoleStatus
-from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -38,14 +38,15 @@ class Leader:
         folder: Path,
         meanwhile: Callable[[Leader], None],
         detector: FailureDetector | None = None,
-        nodes: int = 2,
+        level: int = LEVEL_MAX,
     ) -> None:
         self.now_ms = 1_000
         self.term = 1
         self.learner_matched: int | None = None
         self.promoted: list[int] = []
         self.rig = MachineRig()
-        for node in [self.rig.join() for _ in range(nodes)]:
+        self.rig.apply(raise_level=records.RaiseLevel(level=level))
+        for node in [self.rig.join() for _ in range(2)]:
             up = records.SetNodeState(node=node, incarnation=1, state=meta.NODE_STATE_UP)
             self.rig.apply(set_node_state=up)
         self._meanwhile = meanwhile
@@ -130,14 +131,13 @@ def test_a_round_that_waited_for_long_calls_no_node_down(
     assert asyncio.run(run()) == [NodeState.UP, NodeState.UP]
 
 
-def test_a_bootstrap_that_was_interrupted_is_ended_by_the_next_leader(tmp_path: Path) -> None:
-    async def run() -> int:
-        leader = Leader(tmp_path, lambda _leader: None, nodes=0)
-        assert leader.rig.map().level == 1
+def test_no_node_is_judged_while_the_migration_refuses_its_heartbeats(tmp_path):
+    async def run():
+        leader = Leader(tmp_path, lambda _leader: None, FailureDetector(0, 0), level=9)
         await leader.first_round()
-        return leader.rig.map().level
+        return [node.state for node in leader.rig.map().nodes]
 
-    assert asyncio.run(run()) == LEVEL_MAX
+    assert asyncio.run(run()) == [NodeState.UP, NodeState.UP]
 
 
 def test_that_no_node_goes_out_is_said(tmp_path: Path) -> None:

@@ -4,9 +4,9 @@ import pytest
 
 from holdfast_metanode.raft.queues import DELAY_MS, grouped
 from holdfast_metanode.raft.requests import Proposal, Read
-from holdfast_metanode.store import MemoryStore
 from holdfast_proto import command_pb2 as records
 from tests.support.metanode.member import TICK_MS, Member
+from tests.support.metanode.memory_store import MemoryStore
 
 COMMAND = records.Command(forget_member=records.ForgetMember(id=9)).SerializeToString()
 NEVER_MS = 1 << 40

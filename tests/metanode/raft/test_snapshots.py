@@ -13,8 +13,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from holdfast_metanode.raft.requests import MemberChange, Proposal, Received
-from holdfast_metanode.store import Checkpoint, LmdbStore, MemoryStore
+from holdfast_metanode.store import Checkpoint, LmdbStore
 from tests.support.metanode.member import TICK_MS, Member
+from tests.support.metanode.memory_store import MemoryStore
 
 TICKS_MAX = 400
 LATER_MS = 60_000

@@ -7,8 +7,8 @@ import pytest
 from holdfast_kvstore.errors import Corrupt
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.raft.start import recover
-from holdfast_metanode.store import MemoryStore
 from holdfast_native import RaftConfiguration, RaftMemoryLog
+from tests.support.metanode.memory_store import MemoryStore
 
 TERM, LAST = 2, 9
 HARD_STATE = bytes([0x08, TERM, 0x18, 1])

@@ -118,7 +118,7 @@ class Trio:
         return found
 
     def takes_heartbeats(self, address: str) -> bool:
-        request = meta.HeartbeatRequest(id=1, incarnation=1)
+        request = meta.HeartbeatRequest(id=1, witness={}, incarnation=1)
         try:
             self.client.call_at(address, "Membership", "Heartbeat", request)
         except NotLeader:

@@ -19,7 +19,9 @@ def join(operator, incarnation, node=0, port=1):
 
 
 def report(operator, node, incarnation, **load):
-    request = meta.HeartbeatRequest(id=node, incarnation=incarnation, load=meta.NodeLoad(**load))
+    request = meta.HeartbeatRequest(
+        id=node, witness={}, incarnation=incarnation, load=meta.NodeLoad(**load)
+    )
     assert not operator.call("Membership", "Heartbeat", request).unknown
 
 

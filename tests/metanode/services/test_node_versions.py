@@ -1,36 +1,48 @@
-"""Volumes and access keys are refused while a data node would refuse their tickets."""
+"""Nodes and clients that are older than 0.4.0 are refused with a message that says so."""
 
+import grpc
 import pytest
 
 import holdfast
 from holdfast_proto import meta_pb2 as meta
-from tests.support.metanode.member_processes import wait_until
+from holdfast_proto.namespace_pb2 import ReadBatch, WriteBatch
+from holdfast_proto.namespace_pb2_grpc import NamespaceStub
+from holdfast_proto.streams_pb2 import FetchRequest
+from holdfast_proto.streams_pb2_grpc import StreamsStub
 from tests.support.metanode.metadata_client import MetadataClient
-from tests.support.patience import PATIENT
 
 
-def test_a_data_node_of_the_first_release_is_named(one):
+@pytest.mark.parametrize(
+    ("service", "method", "sent", "who"),
+    [
+        ("Membership", "Join", meta.JoinRequest(tcp_address="127.0.0.1:1"), "this data node"),
+        ("Membership", "Heartbeat", meta.HeartbeatRequest(id=1), "this data node"),
+        (
+            "Raft",
+            "JoinMember",
+            meta.MemberRequest(id=9, address="127.0.0.1:9", level_max=9),
+            "node 9",
+        ),
+    ],
+)
+def test_an_older_node_is_told_to_upgrade(one, service, method, sent, who):
+    with MetadataClient([one.members[0].address], one.secret) as operator:
+        before = operator.status()
+        with pytest.raises(holdfast.FailedPrecondition, match=f"{who} is older than 0.4.0.*stop"):
+            operator.call(service, method, sent)
+        after = operator.status()
+        assert (len(after.nodes), len(after.members)) == (len(before.nodes), len(before.members))
+
+
+def test_a_client_of_0_2_0_is_told_to_upgrade(one):
     address = one.members[0].address
     with MetadataClient([address], one.secret) as operator:
-        key = operator.create_tenant("early").api_key
-        node = operator.join(incarnation=7, tcp_address="127.0.0.1:1", host="old-host").id
-
-        def beat(ticket_version):
-            request = meta.HeartbeatRequest(id=node, incarnation=7)
-            request.load.ticket_version = ticket_version
-            operator.call("Membership", "Heartbeat", request)
-            return any(
-                it.id == node and it.state == meta.NODE_STATE_UP for it in operator.status().nodes
-            )
-
-        try:
-            with holdfast.connect(address, tenant="early", key=key, timeouts=PATIENT) as cluster:
-                for create in (cluster.keys.create, lambda: cluster.volume("v", create=True)):
-                    assert cluster.volumes() == []
-                    wait_until("the node is up", lambda: beat(0))
-                    with pytest.raises(holdfast.FailedPrecondition, match=r"old-host.*upgrade"):
-                        create()
-                beat(3)
-                assert cluster.keys.create().token
-        finally:
-            operator.call("Admin", "RemoveNode", meta.NodeRequest(node=node, force=True))
+        key = operator.create_tenant("older").api_key
+    with grpc.insecure_channel(address) as channel:
+        for method, request in (
+            (NamespaceStub(channel).Read, ReadBatch(operations=[{"kind": "STAT"}])),
+            (NamespaceStub(channel).Write, WriteBatch(operations=[{"shapes": [{"chunks": 1}]}])),
+            (StreamsStub(channel).Fetch, FetchRequest()),
+        ):
+            with pytest.raises(grpc.RpcError, match=r"this client is older than 0\.4\.0"):
+                method(request, 60, (("holdfast-tenant", "older"), ("holdfast-key", key)))

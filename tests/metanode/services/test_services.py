@@ -220,7 +220,9 @@ def test_tickets_of_shards_tell_data_nodes_of_chunks_and_owners(
     try:
         for node in nodes:
             operator.call(
-                "Membership", "Heartbeat", meta.HeartbeatRequest(id=node.id, incarnation=7)
+                "Membership",
+                "Heartbeat",
+                meta.HeartbeatRequest(id=node.id, witness={}, incarnation=7),
             )
         wait_until(
             "both nodes are up",
@@ -257,7 +259,7 @@ def test_durable_spaces_are_for_those_who_keep_to_their_quorum(
     durable = {"redundancy": "mirror:2", "storage_class": "durable"}
     try:
         for node in nodes:
-            beat = meta.HeartbeatRequest(id=node.id, incarnation=7, takes_durable=True)
+            beat = meta.HeartbeatRequest(id=node.id, witness={}, incarnation=7, takes_durable=True)
             assert operator.call("Membership", "Heartbeat", beat).unknown, "news of its flash"
             operator.join(
                 id=node.id,
@@ -347,7 +349,9 @@ def test_known_map_is_not_sent_again(tenant: MetadataClient) -> None:
 
 def heartbeat(client: MetadataClient, node: int, incarnation: int = 1) -> meta.HeartbeatReply:
     reply: meta.HeartbeatReply = client.call(
-        "Membership", "Heartbeat", meta.HeartbeatRequest(id=node, incarnation=incarnation)
+        "Membership",
+        "Heartbeat",
+        meta.HeartbeatRequest(id=node, witness={}, incarnation=incarnation),
     )
     return reply
 

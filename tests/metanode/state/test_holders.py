@@ -14,7 +14,6 @@ import pytest
 
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from tests.support.metanode.moving_cluster import MovingCluster, id_rows
 from tests.support.rounds import rounds
@@ -142,7 +141,7 @@ def test_a_healthy_move_is_neither_reversed_nor_redirected() -> None:
     assert np.array_equal(cluster.rig.map().owners[groups], moving.owners[groups])
 
 
-@pytest.mark.parametrize("level", [levels.QUOTAS_AND_KEY_ROTATION, levels.HOLDERS])
+@pytest.mark.parametrize("level", [6, 7])
 def test_one_stuck_group_does_not_hold_up_the_others(level: int) -> None:
     cluster = MovingCluster(6, 3, 3, groups=48, level=level)
     for node in (1, 2):
@@ -176,7 +175,7 @@ def one_group(level: int) -> MovingCluster:
 
 
 def test_a_placement_that_would_lose_a_holder_is_refused_and_changes_nothing() -> None:
-    cluster = one_group(levels.HOLDERS)
+    cluster = one_group(7)
     before = cluster.rig.map(), cluster.pending()
     with pytest.raises(FailedPrecondition, match="cannot change the owners of group 0"):
         place(cluster, [5, 1, 2])
@@ -186,7 +185,7 @@ def test_a_placement_that_would_lose_a_holder_is_refused_and_changes_nothing() -
 
 
 def test_logs_of_earlier_levels_replay_as_they_were_applied() -> None:
-    cluster = one_group(levels.QUOTAS_AND_KEY_ROTATION)
+    cluster = one_group(6)
     place(cluster, [5, 1, 2])
     assert id_rows(cluster.rig.map(), 0) == ([5, 1, 2], [1, 3, 4])
     for node in (5, 1, 2):
@@ -196,14 +195,14 @@ def test_logs_of_earlier_levels_replay_as_they_were_applied() -> None:
 
 
 def test_a_group_whose_only_owner_is_removed_during_a_move_keeps_its_holders() -> None:
-    cluster = one_group(levels.HOLDERS)
+    cluster = one_group(7)
     for node in (1, 2, 4):
         cluster.apply(remove_node=records.RemoveNode(node=node, force=True))
     assert id_rows(cluster.rig.map(), 0)[0] == [3, 0, 0]
 
 
 def test_a_pending_owner_whose_flash_fails_is_replaced_and_stays_a_holder() -> None:
-    cluster = one_group(levels.HOLDERS)
+    cluster = one_group(7)
     node = cluster.rig.map().node(4)
     failed = records.JoinNode(id=4, incarnation=1, tcp_address=node.tcp_address, host=node.host)
     cluster.apply(join_node=failed)
@@ -214,7 +213,7 @@ def test_a_pending_owner_whose_flash_fails_is_replaced_and_stays_a_holder() -> N
     assert 4 in previous
 
 
-@pytest.mark.parametrize("level", [levels.QUOTAS_AND_KEY_ROTATION, levels.HOLDERS])
+@pytest.mark.parametrize("level", [6, 7])
 def test_the_join_of_a_known_node_raises_the_epoch(level: int) -> None:
     rig = MovingCluster(3, 3, 3, groups=1, level=level).rig
     node = rig.map().node(1)
@@ -224,4 +223,4 @@ def test_the_join_of_a_known_node_raises_the_epoch(level: int) -> None:
     epoch = rig.map().epoch
     assert rig.apply(join_node=join).node.epoch == epoch + 1, "a new incarnation, at every level"
     again = rig.apply(join_node=join).node.epoch
-    assert again == rig.map().epoch == epoch + (2 if level == levels.HOLDERS else 1)
+    assert again == rig.map().epoch == epoch + (2 if level == 7 else 1)

@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from holdfast_datanode.cluster.assignment import predecessor
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, NodeState
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.support.metanode.rig import MachineRig
@@ -25,7 +24,7 @@ GROUPS = 24
 
 def rig_of_shards(width: int, groups: int = GROUPS) -> MachineRig:
     rig = MachineRig(groups=groups, width=width)
-    rig.apply(raise_level=records.RaiseLevel(level=levels.SHARDS))
+    rig.apply(raise_level=records.RaiseLevel(level=6))
     return rig
 
 
@@ -203,7 +202,7 @@ def test_rows_that_grow_into_empty_places_move_nothing() -> None:
     rig.create_tenant("a")
     create = records.CreateSpace(tenant_number=1, name="s", block_bytes=4096, redundancy="ec:4+2")
     narrow = rig.map()
-    rig.apply(create_space=create, version=levels.SHARDS)
+    rig.apply(create_space=create, version=6)
     assert rig.map().width == 6
     assert (rig.map().owners[:, :3] == narrow.owners).all()
     assert (rig.map().owners[:, 3:] == HOLE).all()
@@ -211,18 +210,3 @@ def test_rows_that_grow_into_empty_places_move_nothing() -> None:
     assert (wide.owners[:, :3] == narrow.owners).all()
     assert (wide.owners != HOLE).all()
     assert wide.moving_groups == narrow.moving_groups
-
-
-@pytest.mark.parametrize("level", [1, 2])
-def test_below_the_level_of_shards_those_that_left_stand_first(level: int) -> None:
-    rig = MachineRig(groups=GROUPS, width=3)
-    rig.apply(raise_level=records.RaiseLevel(level=level))
-    for _ in range(5):
-        join(rig)
-    before = rig.place()
-    join(rig)
-    after = rig.place()
-    for group in np.flatnonzero((after.previous != HOLE).any(axis=1)).tolist():
-        previous = after.previous[group].tolist()
-        left = set(before.owners[group].tolist()) - set(after.owners[group].tolist())
-        assert set(previous[: len(left)]) == left

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import threading
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -12,7 +13,9 @@ import pytest
 import holdfast_native
 from holdfast_kvstore.errors import Corrupt, NotFound
 from holdfast_metanode.store import LmdbStore
+from holdfast_metanode.store.copies import Copies, Form, describe, sha256_of
 from holdfast_metanode.store.interface import APPLIED
+from holdfast_metanode.upgrade.folder import add_checksums
 from holdfast_proto import command_pb2 as records
 from tests.support.metanode.store_damage import flip
 from tests.support.metanode.store_rows import SIZE, get, put
@@ -147,21 +150,23 @@ def test_the_last_copy_serves_its_intact_rows_only_if_asked_to(tmp_path):
 
 
 @pytest.mark.parametrize("data_key", [None, KEY])
-def test_checkpoints_pass_to_and_from_earlier_releases(tmp_path, data_key):
+def test_checkpoints_of_earlier_releases_are_received_and_opened(tmp_path, data_key):
     with closing(filled(tmp_path / "new", data_key)) as store:
-        store.copies_have_checksums = lambda _reader: False
         put(store, 8)
-        sent = store.take_checkpoint()
+        store.take_checkpoint()
         with store.write() as writer:
             fingerprint = writer.fingerprint
-        with closing(LmdbStore(tmp_path / "other", SIZE)) as other:
-            other.stage(sent, store.pieces(8))
-            other.install(8)
-            with other.write() as writer:
-                assert writer.fingerprint == fingerprint
-    old = tmp_path / "old"
-    (old / "checkpoint-8").mkdir(parents=True)
-    shutil.copy(file_of(tmp_path / "new", "checkpoint"), old / "checkpoint-8")
+    old, secret = tmp_path / "state", data_key.secret if data_key else b""
+    (path := old / "checkpoint-8").mkdir(parents=True)
+    source = tmp_path / "new" / "checkpoint-8"
+    Copies(SIZE, threading.Event()).rewrite(source, Form(secret), path, Form(secret, False))
+    with closing(LmdbStore(tmp_path / "other", SIZE)) as other:
+        other.stage(
+            describe(path, secret, sha256_of(path, secret))[0], [(path / "data.mdb").read_bytes()]
+        )
+        other.install(8)
+        with other.write() as writer:
+            assert writer.fingerprint == fingerprint
     with lmdb.open(str(old / "checkpoint-8"), readonly=True, lock=False) as it, it.begin() as raw:
         found = dict(raw.cursor())
     assert records.AppliedRecord.FromString(found.pop(APPLIED)).index == 8
@@ -173,6 +178,10 @@ def test_checkpoints_pass_to_and_from_earlier_releases(tmp_path, data_key):
     shutil.copytree(old / "checkpoint-8", old / "live-1")
     (old / "live-1" / "BOOT").write_text("boot")
     shutil.copytree(old / "checkpoint-8", old / "copy-interrupted.partial")
+    for _ in range(2):
+        add_checksums(old, SIZE, data_key)
+        (path / "SHA256").unlink()  # As after a crash before the last step.
+    add_checksums(old, SIZE, data_key)
     with closing(LmdbStore(old, SIZE, "boot", data_key)) as store:
         assert {key: get(store, key) for key in ROWS} == ROWS
         assert not store.repaired

@@ -18,13 +18,12 @@ from holdfast_kvstore.errors import Corrupt, NotFound
 from holdfast_metanode.store import (
     Checkpoint,
     LmdbStore,
-    MemoryDisk,
-    MemoryStore,
     Store,
     write_back,
 )
 from holdfast_metanode.store.interface import APPLIED
 from holdfast_metanode.store.rows import MODULUS, fingerprint
+from tests.support.metanode.memory_store import MemoryDisk, MemoryStore
 from tests.support.metanode.store_rows import SIZE, get, put
 
 Opener = Callable[[str], Store]

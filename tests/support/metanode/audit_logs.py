@@ -5,9 +5,10 @@ from types import SimpleNamespace
 
 import holdfast
 from holdfast_metanode.controller.audit_writer import AuditWriter
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit import queries
 from holdfast_metanode.state.audit.logs import log_id
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 from tests.support.metanode.rig import MachineRig
@@ -21,7 +22,7 @@ class Logs(MachineRig):
 
     def __init__(self):
         super().__init__()
-        self.apply(raise_level=records.RaiseLevel(level=levels.LEVEL_MAX))
+        self.apply(raise_level=records.RaiseLevel(level=LEVEL_MAX))
         self.before_read = lambda: None
 
     def append(self, count, tenant=1, category="write"):

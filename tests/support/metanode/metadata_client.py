@@ -172,7 +172,9 @@ class MetadataClient:
 
     def join(self, **fields: Any) -> meta.JoinReply:
         fields.setdefault("weight", 1.0)
-        reply: meta.JoinReply = self.call("Membership", "Join", meta.JoinRequest(**fields))
+        reply: meta.JoinReply = self.call(
+            "Membership", "Join", meta.JoinRequest(witness={}, **fields)
+        )
         return reply
 
 

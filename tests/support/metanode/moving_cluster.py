@@ -8,7 +8,6 @@ from typing import Any
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, NodeState
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.controller.redirects import Pressure
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.support.metanode.rig import MachineRig
@@ -30,9 +29,7 @@ def id_rows(value: ClusterMap, group: int) -> tuple[list[int], list[int]]:
 class MovingCluster:
     """A cluster with one durable space of `copies` owners. Sizes count blocks."""
 
-    def __init__(
-        self, nodes: int, width: int, copies: int, groups: int, level: int = levels.HOLDERS
-    ) -> None:
+    def __init__(self, nodes: int, width: int, copies: int, groups: int, level: int = 7) -> None:
         self.rig = MachineRig(groups=groups, width=width)
         self.copies = copies
         self.planner = PlacementPlanner(0)
@@ -67,7 +64,7 @@ class MovingCluster:
         factor = after.group_count // before.group_count
         ranks = {g: dict(self._ranks[g // factor]) for g in range(after.group_count)}
         self._ranks = defaultdict(dict, ranks)
-        if after.level < levels.HOLDERS:
+        if after.level < 7:
             return
         known = {node.id for node in after.nodes}
         for group in range(after.group_count):

@@ -8,9 +8,10 @@ from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.errors import HoldfastError, from_wire
 from holdfast_metanode.auth.api_keys import hash_key
 from holdfast_metanode.commands.machine import Applied, StateMachine
-from holdfast_metanode.state.levels import LEVEL_MAX
-from holdfast_metanode.store import MemoryStore, Store
+from holdfast_metanode.store import Store
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import command_pb2 as records
+from tests.support.metanode.memory_store import MemoryStore
 
 START_MS = 1_800_000_000_000
 

@@ -19,10 +19,10 @@ from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.controller.redirects import Pressure
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.durable_demand import DurableDemandCache
-from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_metanode.state.view import MapCache
-from holdfast_metanode.store.memory_store import MemoryStore
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import command_pb2 as records
+from tests.support.metanode.memory_store import MemoryStore
 
 RACKS = 25
 REDUNDANCY = "ec:4+2"

@@ -15,7 +15,7 @@ from holdfast_kvstore.objects.extents import slice_ids
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, slice_id_of
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.catalog import settings_of
@@ -24,6 +24,7 @@ from holdfast_metanode.state.namespace.layer_sweep import HiddenRowScan
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import extents_in, is_indexed
 from holdfast_metanode.state.namespace.slices import due_slices, find_slice
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
@@ -36,16 +37,15 @@ GRACE_MS = 3_600_000
 class InProcess(Namespace):
     """Stands for a cluster. `DictTransfer` must take the place of `Transfer`."""
 
-    def __init__(self, store=None):
+    def __init__(self, store=None, level=LEVEL_MAX):
         metadata = SimpleNamespace(numbered=nullcontext)
         session = SimpleNamespace(
             timeouts=holdfast.Timeouts(), metadata=metadata, check_usable=bool, cluster_id=b""
         )
-        session.level = levels.LEVEL_MAX
         super().__init__(session)
         self.chunks = {}
         self.rig = rig = MachineRig(store)
-        rig.apply(raise_level=records.RaiseLevel(level=levels.LEVEL_MAX))
+        rig.apply(raise_level=records.RaiseLevel(level=level))
         node = rig.join(takes_durable=True)
         rig.apply(
             set_node_state=records.SetNodeState(node=node, incarnation=1, state=meta.NODE_STATE_UP)

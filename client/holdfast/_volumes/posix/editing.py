@@ -9,7 +9,7 @@ from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.cached_rows import UncachedError
 from holdfast_kvstore.namespace import files, names, rules, translation
 from holdfast_kvstore.namespace import operations as ops
-from holdfast_kvstore.namespace.editor import MOVES_LEVEL, Editor
+from holdfast_kvstore.namespace.editor import Editor
 from holdfast_kvstore.namespace.tree import DIRECTORY, Node
 from holdfast_proto import namespace_pb2 as ns
 
@@ -102,7 +102,7 @@ def _apply(
     _check_within(cache.prefix, message)
     read, handler = _HANDLERS[message.kind]
     operation = translation.translate(message, read)
-    editor = Editor(cache.tree, cache.rows, chosen.ctime_ns // 1_000_000, MOVES_LEVEL)
+    editor = Editor(cache.tree, cache.rows, chosen.ctime_ns // 1_000_000)
     editor.changed_at_ns, editor.granted_inode, editor.chosen_etag = chosen
     editor.tree.check_parent(message.path.encode(), message.parent)
     node = handler(editor, operation) if content is None else handler(editor, operation, content)

@@ -12,7 +12,7 @@ from holdfast_kvstore.objects.slices import chunks_for
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, Category, check_choice
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes import pools
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.logs import AuditLogs, is_expired, log_id
@@ -40,7 +40,7 @@ _RANGES = {
 }
 
 
-@declare("append_audit", level=levels.VOLUMES)
+@declare("append_audit")
 def append_audit(change: Change, operation: records.AppendAudit) -> records.Result:
     """Stores the audit records of reads and refusals, which have no Raft command of their own.
 
@@ -76,11 +76,7 @@ def _has_room(
     return head.used_bytes < _REFUSALS_BACKLOG_FACTOR * bounds.backlog_bytes
 
 
-def _level_of_step(command: audit.AuditCommand) -> int:
-    return levels.DISK_FAULTS if command.HasField("move") else levels.RECOVERY
-
-
-@declare("change_audit", level=_level_of_step)
+@declare("change_audit")
 def change_audit(change: Change, command: audit.AuditCommand) -> records.Result:
     """Applies one step: archives records, expires archived ones, or changes audit settings.
 
@@ -202,11 +198,7 @@ def _configure(change: Change, tenant_number: int, request: audit.AuditSettingsR
         change.writer.delete(archive.statements_key(tenant_number))
 
 
-def _level(request: audit.AuditRetentionRequest) -> int:
-    return levels.RECOVERY if request.HasField("max_archive_bytes") else levels.VOLUMES
-
-
-@declare("set_audit_retention", level=_level)
+@declare("set_audit_retention")
 def set_audit_retention(change: Change, request: audit.AuditRetentionRequest) -> records.Result:
     """Changes for how long, and up to what size, audit records are kept.
 

@@ -9,11 +9,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
-from holdfast_kvstore.objects.slices import FITTED_LEVEL
 from holdfast_kvstore.security.tickets import public_key_bytes
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.spaces.fitted import add_all_fitted_spaces
-from holdfast_metanode.state import history, levels
+from holdfast_metanode.state import history
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
@@ -21,7 +20,7 @@ SIGNING_KEYS_MAX = 2
 """The number of signing keys whose tickets are valid at one time. All members must agree on it."""
 
 
-@declare("bootstrap_cluster", level=levels.INITIAL)
+@declare("bootstrap_cluster")
 def bootstrap_cluster(change: Change, operation: records.BootstrapCluster) -> records.Result:
     """Bootstraps the cluster with its id, first signing key, initial members and an empty map.
 
@@ -54,7 +53,7 @@ def bootstrap_cluster(change: Change, operation: records.BootstrapCluster) -> re
     return records.Result(map=records.MapResult(epoch=1))
 
 
-@declare("raise_level", level=levels.INITIAL)
+@declare("raise_level")
 def raise_level(change: Change, operation: records.RaiseLevel) -> records.Result:
     """Raises the cluster's feature level, which enables the commands of that level.
 
@@ -72,16 +71,15 @@ def raise_level(change: Change, operation: records.RaiseLevel) -> records.Result
         return records.Result(map=records.MapResult(epoch=before.epoch))
     cluster.level = operation.level
     change.put_cluster(cluster)
-    if operation.level >= FITTED_LEVEL:
-        add_all_fitted_spaces(change)
-    if operation.level >= levels.DISK_FAULTS:
+    add_all_fitted_spaces(change)
+    if change.rules().detects_rollbacks:
         history.start_history(change.writer)
     after = replace(before, epoch=before.epoch + 1, level=operation.level)
     change.put_map(after)
     return records.Result(map=records.MapResult(epoch=after.epoch))
 
 
-@declare("set_signing_key", level=levels.QUOTAS_AND_KEY_ROTATION)
+@declare("set_signing_key")
 def set_signing_key(change: Change, operation: records.SetSigningKey) -> records.Result:
     """Rotates the ticket signing key. Tickets of the previous key stay valid until they expire.
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
 
-@declare("register_member", level=levels.INITIAL)
+@declare("register_member")
 def register_member(change: Change, operation: records.RegisterMember) -> records.Result:
     """Records a metadata member's address and the highest feature level that it supports. Raises
     InvalidArgument, or FailedPrecondition if the member was removed or its build is too old."""
@@ -32,7 +31,7 @@ def register_member(change: Change, operation: records.RegisterMember) -> record
     return records.Result(map=records.MapResult(epoch=change.epoch()))
 
 
-@declare("forget_member", level=levels.INITIAL)
+@declare("forget_member")
 def forget_member(change: Change, operation: records.ForgetMember) -> records.Result:
     """Deletes the record of a removed metadata member, if it exists. Its id is never reused."""
     change.cluster()

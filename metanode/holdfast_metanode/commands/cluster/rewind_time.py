@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import backups, levels, tables
+from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace.rows import LOCK_SESSION, rows_prefix
 from holdfast_metanode.state.namespace.slices import find_slice
@@ -13,7 +13,7 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.clock_pb2 import RewindTime
 
 
-@declare("rewind_time", level=levels.RECOVERY)
+@declare("rewind_time")
 def apply(change: Change, command: RewindTime) -> records.Result:
     """Sets the time back to this command's timestamp. No other command can move the time back.
 

@@ -12,7 +12,6 @@ import structlog
 
 from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, NotFound, to_wire
-from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.namespace.operations import Link, Operation, Rename, Source, Target
 from holdfast_kvstore.namespace.translation import copy_paths_back, translate
 from holdfast_kvstore.objects.access import Action
@@ -26,7 +25,6 @@ from holdfast_metanode.commands.files.lease_gate import SubtreeLeaseGate
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.sharing import SharingGate
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.files import append_records, audit_level, file_record
 from holdfast_metanode.state.audit.logs import AuditLogs, log_id
@@ -55,7 +53,7 @@ _WORK_THAT_ENDS_A_BATCH = 1 << 30
 batch. The client resends the remaining operations, which then wait until the backlog shrinks."""
 
 
-@declare("write_files", level=levels.VOLUMES)
+@declare("write_files")
 def apply(change: Change, command: records.WriteFiles) -> records.Result:
     """Applies a batch. Raises NotFound (no such tenant) or Unauthenticated (invalid key)."""
     change.hot.tenant(command.principal.tenant_number)
@@ -89,7 +87,8 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     reply.grace_ms = command.grace_ms
     results, change, audit = reply.results, batch.change, None
     gate = SharingGate(batch) if change.hot.is_site else None
-    leases = SubtreeLeaseGate(batch) if (level := change.hot.level) >= levels.RECOVERY else None
+    rules = change.hot.rules
+    leases = SubtreeLeaseGate(batch) if rules.grants_subtree_leases else None
     change.is_result_plain = gate is None
     for done, message in enumerate(messages):
         if done and batch.work > _WORK_MAX:
@@ -97,11 +96,11 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
         result, kind = results.add(), message.kind
         try:
             declared = FILE_OPERATIONS.get(kind)
-            if declared is None or level < declared.level:
+            if declared is None or not rules.knows(kind):
                 raise InvalidArgument(f"file operation {kind} is not known")
             operation = translate(message, declared.read)
             arguments = batch, gate, leases, declared, operation, message, result
-            if level < INODES_LEVEL or not message.HasField("lineage"):
+            if not (rules.tracks_inodes and message.HasField("lineage")):
                 is_applied = _apply_one(*arguments)
             else:
                 attempt = partial(_apply_one, *arguments)
@@ -194,7 +193,7 @@ def _admit(
     result: ns.OperationResult,
 ) -> bool:
     """Checks quotas and permissions. Returns False if the sharing gate has already answered."""
-    if declared.grows and not 0 < declared.checks_room_from <= batch.change.hot.level:
+    if declared.grows and not (declared.checks_room and batch.change.hot.rules.charges_groups):
         batch.check_room()
     else:
         batch.check_margin(operation)

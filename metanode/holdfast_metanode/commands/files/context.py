@@ -154,7 +154,7 @@ class Batch:
                 reason=Reason.READ_ONLY,
             )
         editor = VolumeEditor(
-            self.writer, volume, self.usage, self.slices, self.now_ms, self.change.hot.level
+            self.writer, volume, self.usage, self.slices, self.now_ms, self.change.hot.rules
         )
         self._open_editors[volume_id] = editor
         return editor
@@ -208,10 +208,8 @@ class FileOperation:
     makes_version: bool
     """Whether the operation can give a path a new version. While versioning is suspended, that
     replaces the path's old version with the id "null"."""
-    level: int
-    """The feature level that introduced the operation, or 0 if it is as old as volumes."""
-    checks_room_from: int
-    """From this feature level on, the handler calls `check_room` itself. 0 means never."""
+    checks_room: bool
+    """Whether the handler calls `check_room` itself, under the rule `charges_groups`."""
     handler: Handler[Any]
 
 
@@ -228,8 +226,7 @@ def declare(
     grows: bool = True,
     audited: bool = True,
     makes_version: bool = False,
-    level: int = 0,
-    checks_room_from: int = 0,
+    checks_room: bool = False,
 ) -> Callable[[Handler[_Operation]], None]:
     """Registers the decorated function as the handler of an operation class. The class name selects
     the kind: `PutPart` stands for `WriteOperation.PUT_PART`.
@@ -241,15 +238,7 @@ def declare(
     def add(handler: Handler[_Operation]) -> None:
         assert number not in FILE_OPERATIONS, "a kind has one handler"
         FILE_OPERATIONS[number] = FileOperation(
-            read,
-            needs,
-            source_needs,
-            grows,
-            audited,
-            makes_version,
-            level,
-            checks_room_from,
-            handler,
+            read, needs, source_needs, grows, audited, makes_version, checks_room, handler
         )
 
     return add

@@ -15,7 +15,6 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
 from holdfast_metanode.commands.files.rules import describe, keep_permissions, new_file
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.sites.residency import check_copy
@@ -61,7 +60,7 @@ def find_source(batch: Batch, operation: ops.FromSource) -> ns.Inode:
     target = batch.editor(operation.target.volume).volume
     tree = batch.tree(operation.source.volume)
     check_copy(batch.writer, tree.volume, target)
-    is_other = batch.change.hot.level >= levels.KEPT_MODES and tree.volume.id != target.id
+    is_other = batch.change.hot.rules.refuses_vain_changes and tree.volume.id != target.id
     if is_other and catalog.is_importing(batch.writer, tree.volume):
         raise catalog.unfinished_import(tree.volume)
     path = encode_literal(operation.source.path)

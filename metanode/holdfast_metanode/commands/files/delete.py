@@ -12,7 +12,6 @@ from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
 from holdfast_metanode.commands.files.rules import describe
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import orphans, versions
 from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_proto import namespace_pb2 as ns
@@ -46,9 +45,7 @@ def delete(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> N
         batch.other_work += orphans.sweep_orphans(editor, _SWEPT_AT_ONCE)
 
 
-@declare(
-    ops.Undelete, lambda _, t, c: ops.Undelete(t, c), needs=(Action.CREATE,), level=levels.RECOVERY
-)
+@declare(ops.Undelete, lambda _, t, c: ops.Undelete(t, c), needs=(Action.CREATE,))
 def undelete(batch: Batch, operation: ops.Undelete, result: ns.OperationResult) -> None:
     """Removes a key's current delete marker, and makes the version below it current again."""
     editor, key = batch.editor(operation.target.volume), encode_literal(operation.target.path)
@@ -83,7 +80,7 @@ def _delete_object(batch: Batch, operation: ops.Delete, result: ns.OperationResu
     """
     editor, key = batch.editor(operation.target.volume), operation.target.path.encode()
     node = objects.find_object(editor.tree, key)
-    if node is None and editor.level >= levels.KEPT_MODES:
+    if node is None and editor.rules.refuses_vain_changes:
         rules.check_not_below_link(editor, key)
     if node is not None:
         _check_conditions(editor, operation, node)
@@ -139,7 +136,7 @@ def _remove(editor: VolumeEditor, node: Node) -> None:
 def _check_conditions(editor: VolumeEditor, operation: ops.Delete, node: Node) -> None:
     rules.check_conditions(operation.target, node)
     file = objects.as_file(node.inode)
-    if operation.if_mtime_s is not None and editor.level >= levels.RECOVERY:
+    if operation.if_mtime_s is not None and editor.rules.tracks_moves:
         file.mtime_ns = objects.ObjectTimes(editor.tree).modified_ns(node)
     if (
         operation.if_size not in (None, file.size)

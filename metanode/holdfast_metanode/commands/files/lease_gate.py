@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
 from holdfast_kvstore.namespace import operations as ops
 from holdfast_kvstore.namespace import rules
-from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION
@@ -123,7 +122,7 @@ class SubtreeLeaseGate:
             raise InvalidArgument("a deferred change must be one of a file in its delegation")
         editor.chosen_etag = rules.checked_etag(deferred.etag)
         editor.changed_at_ns, editor.granted_inode = deferred.ctime_ns, deferred.inode
-        editor.named_at_ns = deferred.directory_ns if editor.level >= INODES_LEVEL else 0
+        editor.named_at_ns = deferred.directory_ns if editor.rules.tracks_inodes else 0
         try:
             apply()
         finally:

@@ -9,7 +9,6 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import creator_of, link_limit
 from holdfast_metanode.commands.files.rules import describe
-from holdfast_metanode.state import levels
 from holdfast_proto import namespace_pb2 as ns
 
 _LIMIT_BYTES_MAX = 128 << 10
@@ -34,7 +33,7 @@ def mkdir(batch: Batch, operation: ops.Mkdir, result: ns.OperationResult) -> Non
 def symlink(batch: Batch, operation: ops.Symlink, result: ns.OperationResult) -> None:
     """Creates a symbolic link, confined to the paths that its creator may access."""
     editor, target = batch.editor(operation.target.volume), operation.target
-    limit = operation.limit if editor.level >= levels.EXPORTS else None
+    limit = operation.limit if editor.rules.takes_link_limits else None
     if limit is not None and limit.ByteSize() > _LIMIT_BYTES_MAX:
         raise InvalidArgument(f"the limit of a link has at most {_LIMIT_BYTES_MAX} bytes")
     node = names.symlink(editor, operation, creator_of(batch, target))

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.namespace.editor import Editor, new_inode
+from holdfast_kvstore.namespace.editor import new_inode
 from holdfast_kvstore.namespace.operations import Target
 from holdfast_kvstore.namespace.rules import check_conditions
 from holdfast_kvstore.namespace.tree import FILE, Node, Tree
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.names import encode_literal
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import versions
+from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count
 from holdfast_metanode.state.namespace.listing import describe_object
 from holdfast_proto import namespace_pb2 as ns
@@ -21,7 +21,7 @@ _KEPT_XATTRS = ("user.", "trusted.")
 """The extended attributes of programs. The others are Holdfast's, and describe the old content."""
 
 
-def new_file(editor: Editor, target: Target, replaced: Node | None) -> ns.Inode:
+def new_file(editor: VolumeEditor, target: Target, replaced: Node | None) -> ns.Inode:
     """Returns an empty file, with the attributes that it keeps from the file that it replaces."""
     inode = new_inode(FILE, editor.now_ms)
     if (old := keep_permissions(editor, inode, replaced)) and not target.as_object:
@@ -31,9 +31,11 @@ def new_file(editor: Editor, target: Target, replaced: Node | None) -> ns.Inode:
     return inode
 
 
-def keep_permissions(editor: Editor, inode: ns.Inode, replaced: Node | None) -> ns.Inode | None:
+def keep_permissions(
+    editor: VolumeEditor, inode: ns.Inode, replaced: Node | None
+) -> ns.Inode | None:
     """Gives a file the mode and owner of the one that it replaces. Returns that one, if any."""
-    if replaced is None or editor.level < levels.KEPT_MODES:
+    if replaced is None or not editor.rules.keeps_modes:
         return None
     if (old := replaced.inode).kind != FILE or old.special:
         return None
@@ -42,11 +44,15 @@ def keep_permissions(editor: Editor, inode: ns.Inode, replaced: Node | None) -> 
 
 
 def describe_new(
-    editor: Editor, target: Target, node: Node, replaced: Node | None, result: ns.OperationResult
+    editor: VolumeEditor,
+    target: Target,
+    node: Node,
+    replaced: Node | None,
+    result: ns.OperationResult,
 ) -> None:
     """Describes a file from `new_file`. The caller may have no right to read what it has kept."""
     describe(editor.tree, target, node, result)
-    if replaced is not None and not target.as_object and editor.level >= levels.KEPT_MODES:
+    if replaced is not None and not target.as_object and editor.rules.keeps_modes:
         result.entry.inode.xattrs.clear()
 
 

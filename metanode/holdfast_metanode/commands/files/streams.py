@@ -24,7 +24,6 @@ from holdfast_kvstore.streams.batches import CONTENTS, SUMMARY, Contents, Summar
 from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.streams import memberships, offsets, producers, topics
 from holdfast_metanode.state.streams.log import TopicLog
 from holdfast_proto import namespace_pb2 as ns
@@ -100,7 +99,7 @@ def new_producer(batch: Batch, operation: ops.NewProducer, result: ns.OperationR
     ),
     needs=(),
     audited=False,
-    checks_room_from=levels.DISK_FAULTS,
+    checks_room=True,
 )
 def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.OperationResult) -> None:
     """Stores a group's offset in one partition. Only a new group is checked against the quota."""
@@ -108,7 +107,7 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
     def check_growth(is_new_group: bool) -> None:
         (batch.check_room if is_new_group else batch.check_store)()
 
-    batch.caller.require_group_member(operation.group, batch.change.hot.level)
+    batch.caller.require_group_member(operation.group, batch.change.hot.rules)
     topic = _open_topic(batch, operation, Action.READ)
     offset = pb.CommittedOffset(
         offset=operation.offset, metadata=operation.metadata, committed_at_ms=batch.now_ms
@@ -123,7 +122,7 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
     lambda m, t, c: ops.StoreMembership(t, c, m.group, m.inline),
     needs=(),
     audited=False,
-    checks_room_from=levels.DISK_FAULTS,
+    checks_room=True,
 )
 def store_membership(
     batch: Batch, operation: ops.StoreMembership, result: ns.OperationResult
@@ -131,8 +130,8 @@ def store_membership(
     """Stores a group's members. Does nothing if the members that are already stored use a topic
     that the caller's key may not read."""
     caller = batch.caller
-    caller.require_group_member(operation.group, batch.change.hot.level)
-    if caller.key is not None and batch.change.cluster().level >= levels.RECOVERY:
+    caller.require_group_member(operation.group, batch.change.hot.rules)
+    if caller.key is not None and batch.change.rules().checks_group_members:
         limits.check_membership(operation.group, operation.members)
         stored = memberships.read(batch.writer, caller.tenant_number, operation.group, batch.now_ms)
         batch.other_work += (len(stored) + len(operation.members)) >> 6
@@ -146,7 +145,7 @@ def store_membership(
             batch.check_room()
         work = memberships.store(batch.change, *group)
     except (QuotaExceeded, StorageFull):
-        if batch.change.hot.level >= levels.DISK_FAULTS:
+        if batch.change.hot.rules.charges_groups:
             # The group is still active, so its offsets must not expire.
             end_ms = batch.now_ms + limits.MEMBERSHIP_MS
             batch.other_work += memberships.note_end(batch.writer, *group, end_ms)

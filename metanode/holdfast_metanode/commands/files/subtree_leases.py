@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.namespace import operations as ops
-from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.namespace.tree import is_directory_path
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import GRANTED_INODES, LEASED_PREFIX_BYTES_MAX, LEASES_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.catalog import is_unlimited
 from holdfast_metanode.state.namespace.change_log import reset_position
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
@@ -24,7 +22,6 @@ from holdfast_proto import namespace_pb2 as ns
     lambda m, t, c: ops.AcquireLease(t, c, m.is_delegation, m.is_upgrade, m.own_session),
     needs=(Action.READ, Action.LIST),
     audited=False,
-    level=levels.RECOVERY,
 )
 def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResult) -> None:
     """Grants a subtree lease, or none if the subtree is in use. It recalls no other lease.
@@ -63,7 +60,7 @@ def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResul
         lease.inode_end = volume.inode_last + 1
     leases.put(kind, name, lease)
     leases.describe(name, result)
-    if batch.change.hot.level < INODES_LEVEL:
+    if not batch.change.hot.rules.tracks_inodes:
         return
     result.lease.reset_position = reset_position(volume)
     result.lease.is_unlimited = is_unlimited(volume, batch.usage)
@@ -79,7 +76,6 @@ def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResul
     needs=(),
     grows=False,
     audited=False,
-    level=levels.RECOVERY,
 )
 def extend(batch: Batch, operation: ops.ExtendLease, _: ns.OperationResult) -> None:
     """Extends the deadline of a recalled delegation by another period."""
@@ -94,7 +90,6 @@ def extend(batch: Batch, operation: ops.ExtendLease, _: ns.OperationResult) -> N
     needs=(Action.READ, Action.WRITE),
     grows=False,
     audited=False,
-    level=levels.RECOVERY,
 )
 def resume(batch: Batch, operation: ops.ResumeLease, _: ns.OperationResult) -> None:
     """Reinstates a delegation that timed out, so that its holder can send its deferred changes."""
@@ -116,7 +111,6 @@ def resume(batch: Batch, operation: ops.ResumeLease, _: ns.OperationResult) -> N
     needs=(),
     grows=False,
     audited=False,
-    level=levels.RECOVERY,
 )
 def release(batch: Batch, operation: ops.ReleaseLease, result: ns.OperationResult) -> None:
     """Releases a subtree lease. The result says whether it was still held."""

@@ -17,7 +17,6 @@ from holdfast_metanode.commands.files.content import StoredContent, set_extents
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.commands.files.rules import describe, find_target
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.editor import VolumeEditor
 from holdfast_metanode.state.namespace.extent_pages import flattened
 from holdfast_metanode.state.namespace.extent_tree import ExtentTree
@@ -91,7 +90,7 @@ def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> N
 
 def _has_unchanged_ranges(batch: Batch, editor: VolumeEditor, operation: ops.Update) -> bool:
     """Returns whether an update's ranges, which must be in order, match its layout digest."""
-    if not (operation.layout_digest and operation.ranges) or editor.level < levels.RANGE_CONDITIONS:
+    if not (operation.layout_digest and operation.ranges) or not editor.rules.checks_ranges:
         return False
     node = rules.find_regular_file(editor, replace(operation.target, if_match=""))
     # A match would confirm a guess of the inline bytes.
@@ -169,7 +168,7 @@ def set_attributes(batch: Batch, operation: ops.SetAttributes, result: ns.Operat
     editor = batch.editor(operation.target.volume)
     node = find_target(editor.tree, operation.target)
     is_followed = operation.target.as_object and operation.target.version is None
-    if is_followed and node.inode.kind == SYMLINK and editor.level >= levels.KEPT_MODES:
+    if is_followed and node.inode.kind == SYMLINK and editor.rules.refuses_vain_changes:
         raise FailedPrecondition(
             f"{node.quoted} is a symbolic link, which has the tags and the ACL of its target: use "
             "the key that it leads to"

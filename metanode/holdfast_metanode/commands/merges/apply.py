@@ -17,7 +17,6 @@ from holdfast_metanode.commands.merges.merger import Merger
 from holdfast_metanode.commands.merges.step import Step
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.recalls import require_unleased
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.diff_reads import clone_of, state_name
@@ -30,7 +29,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare("merge_volume", level=levels.MERGES)
+@declare("merge_volume")
 def merge_volume(change: Change, command: records.MergeCommand) -> records.Result:
     """Applies a clone's changes to its origin. The changes are the differences between the clone
     and its base: its state when it was made or last merged. The base then advances.

@@ -22,7 +22,8 @@ class NextBase(Editor):
     def __init__(self, batch: Batch, layer: int, clone: ns.VolumeRecord) -> None:
         writer = batch.writer
         rows = WritableRows(writer, layers.stack_of(writer, layer), batch.slices, None)
-        super().__init__(Tree(rows, clone), rows, batch.now_ms, batch.change.hot.level)
+        super().__init__(Tree(rows, clone), rows, batch.now_ms)
+        self.tracks_inodes = True
         self._paths = ChangePaths(writer, layer, self.tree, rows)
 
     def record(self, kind: str, node: Node, source: str = "") -> None:

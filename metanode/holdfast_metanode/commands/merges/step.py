@@ -44,9 +44,9 @@ class Step:
         volumes = OpenVolumes(writer)
         self.batch = Batch(change, command.batch, volumes)
         # Count in a separate record. The tenant's usage and quotas apply only to the final result.
-        staged, level = progress.staged, change.hot.level
+        staged, rules = progress.staged, change.hot.rules
         usage = meta.VolumeUsage(used_bytes=staged.used_bytes, files=staged.files)
-        self._editor = VolumeEditor(writer, staged, usage, volumes.slices, change.now_ms, level)
+        self._editor = VolumeEditor(writer, staged, usage, volumes.slices, change.now_ms, rules)
         volumes.editors[origin.id] = self._editor
         self.clone = layers.tree_of(writer, progress.clone_layer, clone)
         self.origin = Origin(self.batch, progress, self.clone)

@@ -10,17 +10,12 @@ from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node, NodeSta
 from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.topology.moving import settle, with_node
 from holdfast_proto import command_pb2 as records
 
 
-def _level(operation: records.JoinNode) -> int:
-    return levels.DURABLE if operation.takes_durable else levels.INITIAL
-
-
-@declare("join_node", level=_level)
+@declare("join_node")
 def apply(change: Change, operation: records.JoinNode) -> records.Result:
     """Adds a data node, or readmits a known one with its id, groups and weight.
 
@@ -91,7 +86,7 @@ def _return(
     if known.incarnation != operation.incarnation or state is NodeState.OUT:
         state = NodeState.DRAINING if state is NodeState.DRAINING else NodeState.DOWN
     returning = replace(_node(known.id, operation), weight=known.weight, state=state)
-    keeps_holders = change.cluster().level >= levels.HOLDERS
+    keeps_holders = change.rules().keeps_holders
     if returning == known and not keeps_holders:
         return before
     after = with_node(before, returning)

@@ -10,13 +10,12 @@ from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.errors import InvalidArgument, StaleEpoch
 from holdfast_kvstore.placement import split
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.topology.moving import move
 from holdfast_proto import command_pb2 as records
 
 
-@declare("set_placement", level=levels.INITIAL)
+@declare("set_placement")
 def set_placement(change: Change, operation: records.SetPlacement) -> records.Result:
     """Installs the owners of all placement groups, as computed by the leader's controller.
 
@@ -43,7 +42,7 @@ def set_placement(change: Change, operation: records.SetPlacement) -> records.Re
     return records.Result(map=records.MapResult(epoch=after.epoch))
 
 
-@declare("moves_done", level=levels.INITIAL)
+@declare("moves_done")
 def moves_done(change: Change, operation: records.MovesDone) -> records.Result:
     """Records that a data node has finished copying groups from their previous owners.
 
@@ -74,7 +73,7 @@ def moves_done(change: Change, operation: records.MovesDone) -> records.Result:
     return records.Result(map=records.MapResult(epoch=after.epoch))
 
 
-@declare("split_groups", level=levels.INITIAL)
+@declare("split_groups")
 def split_groups(change: Change, operation: records.SplitGroups) -> records.Result:
     """Splits every placement group. Blocks keep their owners; later rebalancing is finer.
 
@@ -90,11 +89,9 @@ def split_groups(change: Change, operation: records.SplitGroups) -> records.Resu
     )
     moves = list(change.moves())
     change.delete_moves([group for group, _ in moves])
-    restarts_moves = change.cluster().level >= levels.SPLIT_MOVES
     for group, record in moves:
-        if restarts_moves:
-            # Ignore reports in flight: they use the old group numbers, which now mean other blocks.
-            record.since_epoch = after.epoch
+        # Ignore reports in flight: they use the old group numbers, which now mean other blocks.
+        record.since_epoch = after.epoch
         for part in range(group * factor, (group + 1) * factor):
             change.put_move(part, record)
     change.put_map(after)

@@ -9,14 +9,13 @@ import numpy as np
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, NodeState
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.topology.holders import keeps_holders
 from holdfast_metanode.state.topology.moving import compacted, move, settle
 from holdfast_proto import command_pb2 as records
 
 
-@declare("remove_node", level=levels.INITIAL)
+@declare("remove_node")
 def apply(change: Change, operation: records.RemoveNode) -> records.Result:
     """Removes a node, which must be empty unless forced. Raises NotFound, FailedPrecondition."""
     before = change.map()
@@ -33,11 +32,8 @@ def apply(change: Change, operation: records.RemoveNode) -> records.Result:
             f"groups as their first owner, replicas of {owned - first} others and {left} that are "
             f"being rebalanced; {_advice(node.state)}"
         )
-    level = change.cluster().level
-    without = _without(before, node.id, level)
-    # Below this level, moves keep waiting for the removed node until the next placement.
-    if level >= levels.HANDOVER:
-        _hand_over(change, without, node.id)
+    without = _without(before, node.id)
+    _hand_over(change, without, node.id)
     if keeps_holders(before):
         after = _close_gaps(change, before, without, node.id)
     else:
@@ -89,15 +85,14 @@ def _close_gaps(
     return move(change, replace(without, epoch=before.epoch, owners=gapped), owners)
 
 
-def _without(before: ClusterMap, node_id: int, level: int) -> ClusterMap:
+def _without(before: ClusterMap, node_id: int) -> ClusterMap:
     slot = before.slot_of(node_id)
-    previous = _renumbered(before.previous, slot)
     return replace(
         before,
         epoch=before.epoch + 1,
         nodes=tuple(node for node in before.nodes if node.id != node_id),
         owners=compacted(_renumbered(before.owners, slot)),
-        previous=previous if level >= levels.SHARDS else compacted(previous),
+        previous=_renumbered(before.previous, slot),
     )
 
 

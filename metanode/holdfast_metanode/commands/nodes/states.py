@@ -7,7 +7,7 @@ from dataclasses import replace
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, StaleEpoch
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels, maintenance
+from holdfast_metanode.state import maintenance
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.topology.moving import settle, with_node
 from holdfast_proto import command_pb2 as records
@@ -20,7 +20,7 @@ _FROM = {
 }
 
 
-@declare("set_node_state", level=levels.INITIAL)
+@declare("set_node_state")
 def set_node_state(change: Change, operation: records.SetNodeState) -> records.Result:
     """Marks a data node up, down or out, as decided by the leader's failure detector.
 
@@ -43,7 +43,7 @@ def set_node_state(change: Change, operation: records.SetNodeState) -> records.R
     return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
 
 
-@declare("drain_node", level=levels.INITIAL)
+@declare("drain_node")
 def drain_node(change: Change, operation: records.DrainNode) -> records.Result:
     """Starts draining a data node, if it is not draining yet: its groups move to other nodes.
 
@@ -67,7 +67,7 @@ def drain_node(change: Change, operation: records.DrainNode) -> records.Result:
     return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
 
 
-@declare("undrain_node", level=levels.HANDOVER)
+@declare("undrain_node")
 def undrain_node(change: Change, operation: records.UndrainNode) -> records.Result:
     """Stops draining a data node, so that groups are assigned to it again.
 
@@ -88,7 +88,7 @@ def undrain_node(change: Change, operation: records.UndrainNode) -> records.Resu
     return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
 
 
-@declare("set_maintenance", level=levels.DISK_FAULTS)
+@declare("set_maintenance")
 def set_maintenance(change: Change, request: MaintenanceRequest) -> records.Result:
     """Begins, extends or ends a host's maintenance window. The leader has checked the request."""
     windows = maintenance.windows_of(change.reader, change.now_ms)
@@ -99,7 +99,7 @@ def set_maintenance(change: Change, request: MaintenanceRequest) -> records.Resu
     return records.Result()
 
 
-@declare("set_weight", level=levels.INITIAL)
+@declare("set_weight")
 def set_weight(change: Change, operation: records.SetWeight) -> records.Result:
     """Sets a data node's weight, which determines its share of the groups. Raises NotFound."""
     before = change.map()

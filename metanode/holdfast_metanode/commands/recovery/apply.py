@@ -9,23 +9,15 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.recovery import pools
 from holdfast_metanode.commands.recovery.resume import resume
 from holdfast_metanode.commands.tenants.access_keys import retire
-from holdfast_metanode.state import access, alone, backups, flash_marks, levels, recovery, tables
+from holdfast_metanode.state import access, alone, backups, flash_marks, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand, RecoveryRecord, Rollback
 
 _BACKUPS_MAX = 256
-_STEPS_OF_LEVEL_10 = ("begin_recovery", "approve_orphans", "relocate", "end_search")
 
 
-def _level(command: RecoveryCommand) -> int:
-    if command.accept or command.is_beside_metadata:
-        return levels.RESTORED_KEYS
-    is_new = command.WhichOneof("step") in _STEPS_OF_LEVEL_10
-    return levels.DISK_FAULTS if is_new else levels.RECOVERY
-
-
-@declare("recovery", level=_level)
+@declare("recovery")
 def apply(change: Change, command: RecoveryCommand) -> records.Result:
     """Applies one recovery step. Raises NotFound, QuotaExceeded or FailedPrecondition."""
     match command.WhichOneof("step"):
@@ -99,7 +91,7 @@ def _accept(change: Change) -> None:
 def _finish(change: Change) -> None:
     record = _current_recovery(change)
     record.is_recovering = False
-    if change.cluster().level >= levels.DISK_FAULTS:
+    if change.rules().detects_rollbacks:
         record.approved_epoch = change.epoch()
     recovery.put_recovery(change.writer, record)
     change.touch_view()

@@ -10,7 +10,8 @@ from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_metanode.commands.recovery.pools import adopt_pools, renumber_pools
 from holdfast_metanode.commands.sites.returns import skip_versions
-from holdfast_metanode.state import alone, backups, levels, recovery, tables
+from holdfast_metanode.commands.spaces.fitted import add_all_fitted_spaces
+from holdfast_metanode.state import alone, backups, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import skip_positions
@@ -52,10 +53,12 @@ def resume(change: Change, known: NodeKnowledge) -> None:
     change.writer.put(tables.EPOCH, (epoch - 1).to_bytes(8, "big"))
     change.put_map(replace(placed, epoch=epoch))
     _skip_identifiers(change, restores, record.state_of_ms)
-    if change.cluster().level >= levels.DISK_FAULTS:
+    if change.rules().detects_rollbacks:
         record.is_searching = True
         record.adopted_pools.extend(adopt_pools(change, known.pools))
         renumber_pools(change, frozenset(known.dropped_pools))
+    if change.rules().adds_spaces_at_restore:
+        add_all_fitted_spaces(change)
     record.generation += restores
     record.awaits_nodes = False
     recovery.put_recovery(change.writer, record)
@@ -101,7 +104,7 @@ def _skip_identifiers(change: Change, restores: int, state_of_ms: int) -> None:
         volume = ns.VolumeRecord.FromString(value)
         if not volume.snapshot and not volume.is_away:
             volume.inode_last += gap
-            if change.cluster().level >= levels.SITE_IDENTITIES:
+            if change.rules().has_site_identities:
                 volume.revision += gap
             skip_positions(volume, gap, state_of_ms)
             catalog.put_volume(writer, volume)

@@ -21,7 +21,6 @@ from holdfast_metanode.commands.sites import (
     returns,
     sharing,
 )
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import sites_pb2 as pb
@@ -56,14 +55,7 @@ _HANDLERS: dict[str | None, Callable[[Change, pb.SiteCommand], pb.SiteReply | No
 _MAY_END_SHARINGS = ("end_sharings", "merge_directory", "remove_site", "unlink_tenant", "unshare")
 
 
-def _level(command: pb.SiteCommand) -> int:
-    if command.set_policy.rule.no_export:
-        return levels.EXPORTS
-    is_later = command.WhichOneof("command") in ("end_sharings", "forget_site")
-    return levels.SITE_IDENTITIES if is_later else levels.VOLUMES
-
-
-@declare("change_sites", level=_level)
+@declare("change_sites")
 def apply(change: Change, command: pb.SiteCommand) -> records.Result:
     """Applies a site command in a savepoint, so that an error changes nothing."""
     handler = _HANDLERS.get(kind := command.WhichOneof("command"))

@@ -8,7 +8,6 @@ from holdfast_metanode.commands.sites import copies, homes, purges, returns
 from holdfast_metanode.commands.sites.imports import is_newer
 from holdfast_metanode.commands.sites.policies import bind_diverged
 from holdfast_metanode.commands.sites.sharing import save, set_diverged
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.recovery import recovery_of
@@ -161,7 +160,7 @@ def _generation(change: Change, home: pb.Directory) -> int:
 def _was_restored(change: Change, shared: pb.SharedVolume, home: pb.Directory) -> bool:
     """Returns whether the home may have been restored since this site copied its `Sharing`."""
     is_same = shared.home_generation in (home.generation, _generation(change, home))
-    return change.cluster().level >= levels.RECOVERY and not is_same
+    return change.rules().guards_replicas and not is_same
 
 
 def _has_data(change: Change, volume: ns.VolumeRecord) -> bool:

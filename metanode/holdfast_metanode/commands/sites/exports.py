@@ -39,7 +39,7 @@ def is_idle(
         not export.round.point
         and shared.sharing.moving_to != site
         and (has.point, has.problem) == (export.base_point, export.problem)
-        and export.base_digest == digest_of(view.reader, volume, view.cluster().level)
+        and export.base_digest == digest_of(view.reader, volume)
     )
 
 
@@ -99,7 +99,7 @@ def _next_round(
     reader, local, has = change.reader, records.local_site(change.reader), command.begin_export
     snapshots = list(catalog.scan_volumes(reader, volume.tenant_number, volume.name))
     due = missing = [it for it in snapshots if records.wire_id(local, it.id) not in has.snapshots]
-    digest = digest_of(reader, volume, change.hot.level)
+    digest = digest_of(reader, volume)
     if not (missing or is_final or export.base_digest != digest):
         return
     # Copy only the snapshots up to `due_revision` before the volume itself. Otherwise a steady

@@ -13,14 +13,12 @@ from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import (
     CHUNK_BYTES,
-    FITTED_LEVEL,
     SLICE_CHUNKS_MAX,
     SLICE_ID_BYTES,
     STANDARD_CLASSES,
 )
 from holdfast_metanode.commands.sites.copies import add_pool, release
 from holdfast_metanode.commands.sites.purges import has_identities
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.extent_pages import END, is_paged
@@ -50,7 +48,7 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
         raise _overtaken()
     if started.record.snapshot:
         check_volume_name("snapshot", started.record.snapshot)
-    if change.cluster().level >= levels.RECOVERY:
+    if change.rules().guards_replicas:
         _check_not_newer(replica, started)
     add_pool(change, volume, shared, command.chunk_bytes_max)
     release(writer, replica.staged.record.layer, replica.staged.record.private_rows)
@@ -98,10 +96,7 @@ def lease_slices(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
     for info in command.lease_slices.slices:
         is_valid = len(info.id) == SLICE_ID_BYTES and 0 < info.chunks <= SLICE_CHUNKS_MAX
         if len(reply.spaces) == STANDARD_CLASSES <= info.size_class < len(CHUNK_BYTES):
-            raise FailedPrecondition(
-                f"the volume has chunks that need feature level {FITTED_LEVEL} at this site too: "
-                "run `holdfast member raise-level` here"
-            )
+            raise FailedPrecondition("this site has no spaces for the volume's fitted chunks")
         if not is_valid or info.size_class >= len(reply.spaces):
             raise InvalidArgument("a slice of the other site has an impossible id or size")
         if (record := find_slice(writer, info.id)) is None:
@@ -155,7 +150,7 @@ def import_rows(change: Change, command: pb.SiteCommand) -> None:
                     raise _overtaken()
                 _check_slice(change, command, record, volume, size_class)
             key = row.key
-            if len(key) == INODE_KEY_BYTES + 8 and change.cluster().level >= levels.RECOVERY:
+            if len(key) == INODE_KEY_BYTES + 8 and change.rules().pages_extents:
                 key, part = key[:INODE_KEY_BYTES], inode.extents
                 inode = ns.Inode.FromString(rows.get(key) or b"")
                 inode.extents = _joined(writer, inode, part).pack(

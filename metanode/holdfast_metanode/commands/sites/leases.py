@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.levels import has_level
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.change_log import changed_at_ms
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import recall_leases
@@ -32,7 +31,7 @@ def may_grant(
         return False
     if now_ms < max(shared.recalled_at_ms, changed_at_ms(reader, volume)) + _QUIET_MS:
         return False
-    if abs(now_ms - volume.revised_at_ms) < _QUIET_MS and has_level(reader, levels.SITE_IDENTITIES):
+    if abs(now_ms - volume.revised_at_ms) < _QUIET_MS and rules_in(reader).has_site_identities:
         return False
     return not any(lease.is_recalled for lease in records.read_leases(reader, volume.id))
 

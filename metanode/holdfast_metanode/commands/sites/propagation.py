@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -27,7 +26,7 @@ _EXEMPT = (
 def is_propagated(change: Change, operation: str) -> bool:
     """Returns whether a command runs in `propagating`, which is the default for new kinds."""
     hot = change.hot
-    return operation not in _EXEMPT and hot.is_site and hot.level >= levels.SITE_IDENTITIES
+    return operation not in _EXEMPT and hot.is_site and hot.rules.has_site_identities
 
 
 @contextmanager
@@ -45,7 +44,7 @@ def propagating(change: Change, ledger: Ledger) -> Iterator[None]:
         holders = [recall_leases(ledger, volume.id) for volume in leased]
         raise still_leased(leased[0], holders[0])
     for before, volume in changed:
-        note_change(ledger, volume, change.now_ms, change.hot.level)
+        note_change(ledger, volume, change.now_ms, change.hot.rules)
         catalog.put_volume(ledger, volume)
         # Announce the deletion of a snapshot, because other sites serve snapshots without a lease.
         if volume.snapshots < before.snapshots:

@@ -8,7 +8,6 @@ record blocks nothing.
 from __future__ import annotations
 
 from holdfast_metanode.commands.sites.copies import forget_sharing
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import records
@@ -20,7 +19,7 @@ from holdfast_proto import sites_pb2 as pb
 
 def has_identities(change: Change) -> bool:
     """Returns whether the feature level supports site identities and purge records."""
-    return change.hot.level >= levels.SITE_IDENTITIES
+    return change.hot.rules.has_site_identities
 
 
 def add_purge(

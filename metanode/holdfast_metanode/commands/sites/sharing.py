@@ -16,7 +16,7 @@ from holdfast_metanode.commands.sites import purges
 from holdfast_metanode.commands.sites.copies import drop_volume, forget_sharing
 from holdfast_metanode.commands.sites.exports import drop_export
 from holdfast_metanode.commands.sites.returns import confirm, may_have
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import diverged, records, residency
@@ -47,7 +47,7 @@ def share(change: Change, command: pb.SiteCommand) -> None:
     if request.replica and site not in sharing.replicas:
         sharing.replicas.append(site)
         # The site may have refused to drop its replica. That problem ends, as the replica stays.
-        if change.cluster().level >= levels.RECOVERY:
+        if change.rules().guards_replicas:
             shared.problems.pop(site, None)
     if request.HasField("fence_ms"):
         _set_fence(change, shared, request, request.fence_ms)

@@ -1,8 +1,7 @@
-"""Adds hidden spaces for the fitted size classes, whose shards fill whole flash pages. From feature
-level 9 on, pools and the caches of sites have these as well as the standard classes.
+"""Adds hidden spaces for the fitted size classes, whose shards fill whole flash pages.
 
-Records of volumes and topics list only the standard classes, because clients of 0.2.0 assume that
-the last listed space has the largest chunks.
+Pools and the caches of sites have these as well as the standard classes. Records of volumes and
+topics list only the standard classes.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from collections.abc import MutableSequence
 from dataclasses import replace
 
 from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.objects.slices import FITTED_CHUNK_BYTES, FITTED_LEVEL, STANDARD_CLASSES
+from holdfast_kvstore.objects.slices import FITTED_CHUNK_BYTES, STANDARD_CLASSES
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sites import records as sites
@@ -24,7 +23,7 @@ def add_fitted_spaces(change: Change, tenant_number: int, spaces: MutableSequenc
 
     They copy the settings of the last standard space, so they require nothing new of the cluster.
     """
-    if len(spaces) != STANDARD_CLASSES or change.cluster().level < FITTED_LEVEL:
+    if len(spaces) != STANDARD_CLASSES or not change.rules().adds_fitted_spaces:
         return
     tenant, counters = change.tenant_of_number(tenant_number), change.counters()
     model = SpaceSpec.decode(change.space_of_number(tenant, spaces[-1]).spec)

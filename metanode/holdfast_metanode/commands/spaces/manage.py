@@ -10,7 +10,7 @@ from holdfast_kvstore.cluster.spaces import CACHE, DURABLE, SpaceSpec
 from holdfast_kvstore.errors import NotFound, QuotaExceeded
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.prompts import add_prompts
 from holdfast_metanode.state.topology.moving import settle, widened
@@ -24,13 +24,7 @@ SPACES_PER_TENANT_MAX = 65_536
 """The most spaces of one tenant. All members must agree on it."""
 
 
-def _level(operation: records.CreateSpace) -> int:
-    if operation.storage_class == DURABLE:
-        return levels.DURABLE
-    return levels.SHARDS if operation.redundancy.startswith("ec:") else levels.INITIAL
-
-
-@declare("create_space", level=_level)
+@declare("create_space")
 def create_space(change: Change, operation: records.CreateSpace) -> records.Result:
     """Creates a space, or returns the tenant's existing space of that name.
 
@@ -81,7 +75,7 @@ def add_space(
         change.put_tenant(tenant)
     change.put_space(tenant.number, spec.name, spec.number, record)
     after = before
-    if spec.redundancy.owners > before.width and change.cluster().level >= levels.SHARDS:
+    if spec.redundancy.owners > before.width:
         after = widened(before, spec.redundancy.owners)
     if spec.is_durable and not before.durable:
         after = replace(after, epoch=before.epoch + 1, durable=True)
@@ -120,7 +114,7 @@ def spec_of(operation: records.CreateSpace, tenant: str, number: int) -> SpaceSp
     )
 
 
-@declare("delete_space", level=levels.INITIAL)
+@declare("delete_space")
 def delete_space(change: Change, operation: records.DeleteSpace) -> records.Result:
     """Deletes a space, or raises NotFound. Its number is never reused, so its blocks can never be
     read again."""
@@ -130,7 +124,7 @@ def delete_space(change: Change, operation: records.DeleteSpace) -> records.Resu
     return records.Result(space=found)
 
 
-@declare("count_prompts", level=levels.PROMPTS)
+@declare("count_prompts")
 def count_prompts(change: Change, operation: records.CountPrompts) -> records.Result:
     """Adds to the counts of a tenant and of those of its spaces that still exist."""
     tenant = change.tenant_of_number(operation.tenant_number)

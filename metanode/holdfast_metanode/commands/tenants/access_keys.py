@@ -9,7 +9,7 @@ from holdfast_kvstore.objects.limits import ACCESS_KEYS_MAX, DERIVED_KEY_PERIOD_
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.security.roles import ROLE_KEYS_MAX
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import access, key_history, levels
+from holdfast_metanode.state import access, key_history
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2
@@ -17,7 +17,7 @@ from holdfast_proto import namespace_pb2
 _SEARCHED_FOR_EXPIRY = 8
 
 
-@declare("create_access_key", level=levels.VOLUMES)
+@declare("create_access_key")
 def create_access_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
     """Creates an access key within a tenant."""
     return add_key(change, key)
@@ -84,7 +84,7 @@ def _count(change: Change, source: records.AccessKeyRecord, period_ms: int, limi
     return True
 
 
-@declare("revoke_access_key", level=levels.VOLUMES)
+@declare("revoke_access_key")
 def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand) -> records.Result:
     """Revokes an access key. Raises NotFound."""
     tenant = change.tenant_of_number(operation.tenant_number)
@@ -112,11 +112,11 @@ def retire(change: Change, tenant: records.TenantRecord, key_id: str, *, is_revo
         change.revoke_tickets(tenant.number, key.info)
     access.delete_access_key(change.writer, tenant.number, key_id)
     tenant.access_keys -= 1
-    if change.cluster().level >= levels.RECOVERY:
+    if change.rules().restricts_keys:
         key_history.remember_key(change.writer, tenant.number, key_id, is_revoked=is_revoked)
 
 
-@declare("note_key_uses", level=levels.RECOVERY)
+@declare("note_key_uses")
 def note_key_uses(change: Change, command: namespace_pb2.KeyUses) -> records.Result:
     """Stores when access keys were last used.
 

@@ -11,7 +11,7 @@ from holdfast_metanode.commands.spaces.manage import remove_space
 from holdfast_metanode.commands.topics import manage as topics
 from holdfast_metanode.commands.volumes import delete_volume
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
-from holdfast_metanode.state import access, backups, key_history, levels, tables, triggers
+from holdfast_metanode.state import access, backups, key_history, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import records as sites
@@ -27,11 +27,7 @@ _DELETE_TOPIC: Operation[Any] = topics.delete
 _DELETE_VOLUME: Operation[Any] = delete_volume.apply
 
 
-def _level(operation: records.DeleteTenant) -> int:
-    return levels.RECOVERY if operation.with_data else levels.INITIAL
-
-
-@declare("delete_tenant", level=_level)
+@declare("delete_tenant")
 def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
     """Deletes a tenant. One with much data is only marked, and garbage collection finishes the
     work. Raises NotFound or FailedPrecondition."""

@@ -6,7 +6,7 @@ from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.errors import AlreadyExists, FailedPrecondition, QuotaExceeded
 from holdfast_kvstore.qos import check_qos
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels, triggers
+from holdfast_metanode.state import triggers
 from holdfast_metanode.state.access import api_key_id
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -23,7 +23,7 @@ KEYS_MAX = 2
 """The number of a tenant's API keys that are valid at one time. All members must agree on it."""
 
 
-@declare("create_tenant", level=levels.INITIAL)
+@declare("create_tenant")
 def create_tenant(change: Change, operation: records.CreateTenant) -> records.Result:
     """Creates a tenant and its API key. Raises InvalidArgument, AlreadyExists or QuotaExceeded."""
     check_name("tenant", operation.name)
@@ -53,7 +53,7 @@ def create_tenant(change: Change, operation: records.CreateTenant) -> records.Re
     return records.Result(tenant=tenant)
 
 
-@declare("update_tenant", level=levels.RECOVERY)
+@declare("update_tenant")
 def update_tenant(change: Change, request: accounts_pb2.UpdateTenantRequest) -> records.Result:
     """Sets a tenant's limits on storage and metadata, and suspends or resumes it.
 
@@ -70,13 +70,13 @@ def update_tenant(change: Change, request: accounts_pb2.UpdateTenantRequest) -> 
         tenant.state = accounts_pb2.TENANT_STATE_ACTIVE
         if request.suspended:
             tenant.state = accounts_pb2.TENANT_STATE_SUSPENDED
-        if change.hot.is_site and change.hot.level >= levels.SITE_IDENTITIES:
+        if change.hot.is_site and change.hot.rules.has_site_identities:
             announce(change.writer)
     change.put_tenant_state(tenant)
     return records.Result(tenant=tenant)
 
 
-@declare("set_tenant_limit", level=levels.QUOTAS_AND_KEY_ROTATION)
+@declare("set_tenant_limit")
 def set_tenant_limit(change: Change, operation: records.SetTenantLimit) -> records.Result:
     """Sets a tenant's quota on each data node. Data nodes hear of it at once. Raises NotFound."""
     tenant = change.tenant(operation.name)
@@ -86,7 +86,7 @@ def set_tenant_limit(change: Change, operation: records.SetTenantLimit) -> recor
     return records.Result(tenant=tenant)
 
 
-@declare("set_volume_quota", level=levels.VOLUMES)
+@declare("set_volume_quota")
 def set_volume_quota(change: Change, operation: meta.VolumeQuotaRequest) -> records.Result:
     """Sets the cluster-wide quota for all volumes of a tenant.
 
@@ -102,7 +102,7 @@ def set_volume_quota(change: Change, operation: meta.VolumeQuotaRequest) -> reco
     return records.Result(tenant=tenant)
 
 
-@declare("set_tenant_qos", level=levels.VOLUMES)
+@declare("set_tenant_qos")
 def set_tenant_qos(change: Change, operation: meta.TenantQosRequest) -> records.Result:
     """Sets a tenant's weight and its cluster-wide limits on bandwidth and operations.
 
@@ -122,7 +122,7 @@ def set_tenant_qos(change: Change, operation: meta.TenantQosRequest) -> records.
     return records.Result(tenant=tenant)
 
 
-@declare("rotate_key", level=levels.INITIAL)
+@declare("rotate_key")
 def rotate_key(change: Change, operation: records.RotateKey) -> records.Result:
     """Adds a new API key to a tenant. The previous key stays valid until it is revoked.
 
@@ -137,11 +137,7 @@ def rotate_key(change: Change, operation: records.RotateKey) -> records.Result:
     return records.Result(tenant=tenant)
 
 
-def _revoking_level(operation: records.RevokeOldKeys) -> int:
-    return levels.REVOCATIONS if operation.stops_triggers else levels.INITIAL
-
-
-@declare("revoke_old_keys", level=_revoking_level)
+@declare("revoke_old_keys")
 def revoke_old_keys(change: Change, operation: records.RevokeOldKeys) -> records.Result:
     """Revokes all API keys of a tenant except the newest. Raises NotFound."""
     tenant = change.tenant(operation.name)

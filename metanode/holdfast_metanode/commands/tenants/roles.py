@@ -10,12 +10,12 @@ from holdfast_kvstore.errors import AlreadyExists, Busy, NotFound, QuotaExceeded
 from holdfast_kvstore.security.roles import ROLES_MAX
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.tenants.access_keys import add_key, retire
-from holdfast_metanode.state import access, key_history, levels
+from holdfast_metanode.state import access, key_history
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
 
-@declare("put_role", level=levels.RECOVERY)
+@declare("put_role")
 def put_role(change: Change, command: records.PutRole) -> records.Result:
     """Creates or replaces a role. Changing its trust or rules invalidates the keys it issued."""
     role, name = command.role, command.role.info.role.name
@@ -37,7 +37,7 @@ def put_role(change: Change, command: records.PutRole) -> records.Result:
     return records.Result(access_key=stored)
 
 
-@declare("delete_role", level=levels.RECOVERY)
+@declare("delete_role")
 def delete_role(change: Change, command: records.DeleteRole) -> records.Result:
     """Deletes a role, which invalidates the keys that it issued. Raises NotFound."""
     tenant = change.tenant_of_number(command.tenant_number)
@@ -49,7 +49,7 @@ def delete_role(change: Change, command: records.DeleteRole) -> records.Result:
     return records.Result(access_key=role)
 
 
-@declare("assume_role", level=levels.RECOVERY)
+@declare("assume_role")
 def assume_role(change: Change, key: records.AccessKeyRecord) -> records.Result:
     """Creates or renews the access key of a role session. It is safe to repeat."""
     if not access.has_current_role(change.reader, key.info):

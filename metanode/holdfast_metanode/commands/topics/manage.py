@@ -15,7 +15,7 @@ from holdfast_metanode.commands.topics import topic_tables
 from holdfast_metanode.commands.volumes import pools
 from holdfast_metanode.commands.volumes.reencode import change_redundancy
 from holdfast_metanode.commands.volumes.requests import set_audit_level
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import next_id
@@ -28,14 +28,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import streams_pb2 as pb
 
 
-def _level(command: records.TopicCommand) -> int:
-    request = command.request
-    chosen = settings.without_defaults(settings.given(request.settings))
-    least = levels.RECOVERY if request.HasField("audit") else levels.VOLUMES
-    return max([least, *(settings.SETTINGS[name].level for name in chosen)])
-
-
-@declare("create_topic", level=_level)
+@declare("create_topic")
 def create(change: Change, command: records.TopicCommand) -> records.Result:
     """Creates a topic. With `exist_ok`, returns the topic of that name if there is one."""
     caller, request, writer = change.caller_of(command.principal), command.request, change.writer
@@ -87,11 +80,7 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
     return records.Result(topic=topic)
 
 
-def _update_level(command: records.TopicCommand) -> int:
-    return max(_level(command), levels.RECOVERY if command.request.redundancy else 0)
-
-
-@declare("update_topic", level=_update_level)
+@declare("update_topic")
 def update(change: Change, command: records.TopicCommand) -> records.Result:
     """Changes the settings that the request has. Partitions can only be added."""
     topic = _open(change, command, Action.MANAGE)
@@ -112,7 +101,7 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
     return records.Result(topic=topic)
 
 
-@declare("delete_topic", level=levels.VOLUMES)
+@declare("delete_topic")
 def delete(change: Change, command: records.TopicCommand) -> records.Result:
     """Deletes a topic. Garbage collection removes its rows and data afterwards."""
     topic, writer = _open(change, command, Action.MANAGE), change.writer
@@ -134,7 +123,7 @@ def delete(change: Change, command: records.TopicCommand) -> records.Result:
     return records.Result(topic=topic)
 
 
-@declare("delete_records", level=levels.VOLUMES)
+@declare("delete_records")
 def delete_records(change: Change, command: records.TopicCommand) -> records.Result:
     """Moves the start of one partition forward. The result has the range of that partition."""
     topic, request = _open(change, command, Action.DELETE), command.request
@@ -147,11 +136,11 @@ def delete_records(change: Change, command: records.TopicCommand) -> records.Res
     return records.Result(topic=topic)
 
 
-@declare("delete_offsets", level=levels.VOLUMES)
+@declare("delete_offsets")
 def delete_offsets(change: Change, command: records.TopicCommand) -> records.Result:
     """Deletes a group's committed offsets. It needs the same rights as committing them."""
     request = command.request
-    change.caller_of(command.principal).require_group_member(request.group, change.hot.level)
+    change.caller_of(command.principal).require_group_member(request.group, change.hot.rules)
     topic = _open(change, command, Action.READ)
     offsets.delete(change.writer, topic, request.group, set(request.selected))
     return records.Result(topic=topic)
@@ -192,7 +181,7 @@ def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
     topic.properties.update(properties)
 
 
-@declare("merge_segments", level=levels.VOLUMES)
+@declare("merge_segments")
 def merge_segments(change: Change, command: pb.MergeSegments) -> records.Result:
     """Leases new slices to the leader's segment merger, and replaces runs of topic segments by the
     slices that the merger has written.
@@ -226,7 +215,7 @@ def _replace(log: TopicLog, slices: Slices, partition: int, run: pb.MergeSegment
     return log.replace(partition, run.start_offset, run.end_offset, run.piece.length, extent)
 
 
-@declare("compact_segments", level=levels.RECOVERY)
+@declare("compact_segments")
 def compact_segments(change: Change, command: pb.CompactSegments) -> records.Result:
     """Replaces runs of topic segments by their compacted form, in order.
 

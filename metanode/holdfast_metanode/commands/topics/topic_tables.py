@@ -15,7 +15,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.settings import settings_of, table_path
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.tenants.access_keys import add_key, retire
-from holdfast_metanode.state import access, levels
+from holdfast_metanode.state import access
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import table_progress, topics
@@ -83,7 +83,7 @@ def end_table(change: Change, topic: pb.TopicRecord) -> None:
         _revoke(change, topic.tenant_number, key_id)
 
 
-@declare("claim_table", level=levels.TOPIC_TABLES)
+@declare("claim_table")
 def claim_table(change: Change, _: pb.TableClaim) -> records.Result:
     """Claims and returns the topic whose table has waited longest for an update."""
     if (topic := table_progress.first_due(change.reader, change.now_ms)) is None:
@@ -93,7 +93,7 @@ def claim_table(change: Change, _: pb.TableClaim) -> records.Result:
     return records.Result(topic=topic)
 
 
-@declare("report_table", level=levels.TOPIC_TABLES)
+@declare("report_table")
 def report_table(change: Change, report: pb.TableReport) -> records.Result:
     """Records a table's progress, and queues the table again unless it is up to date."""
     topic, now_ms = topics.topic_of_id(change.reader, report.topic), change.now_ms

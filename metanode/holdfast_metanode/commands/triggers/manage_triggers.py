@@ -13,7 +13,7 @@ from holdfast_kvstore.errors import (
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.triggers import TRIGGERS_MAX, VOLUME_TRIGGERS_MAX, check_spec
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels, triggers
+from holdfast_metanode.state import triggers
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -25,7 +25,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto.triggers_pb2 import TriggerRecord, TriggerScan
 
 
-@declare("put_trigger", level=levels.VOLUMES)
+@declare("put_trigger")
 def put(change: Change, command: records.TriggerCommand) -> records.Result:
     """Creates or replaces a trigger. It keeps its progress, and runs with the caller's rights.
 
@@ -69,7 +69,7 @@ def put(change: Change, command: records.TriggerCommand) -> records.Result:
     return records.Result(trigger=trigger)
 
 
-@declare("backfill_trigger", level=levels.VOLUMES)
+@declare("backfill_trigger")
 def backfill(change: Change, command: records.TriggerCommand) -> records.Result:
     """Starts a scan that publishes the existing files. A scan in progress starts over."""
     trigger = _controlled_trigger(change, command)
@@ -78,7 +78,7 @@ def backfill(change: Change, command: records.TriggerCommand) -> records.Result:
     return records.Result(trigger=trigger)
 
 
-@declare("delete_trigger", level=levels.VOLUMES)
+@declare("delete_trigger")
 def delete(change: Change, command: records.TriggerCommand) -> records.Result:
     """Deletes a trigger. The events that it has published stay in the topic."""
     trigger = _controlled_trigger(change, command)
@@ -145,7 +145,7 @@ def _has_owner(change: Change, trigger: TriggerRecord) -> bool:
     return True
 
 
-@declare("publish_events", level=levels.VOLUMES)
+@declare("publish_events")
 def publish_events(change: Change, command: records.PublishEvents) -> records.Result:
     """Appends a trigger's events to its topic, and stores the trigger's progress.
 

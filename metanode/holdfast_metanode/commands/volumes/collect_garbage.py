@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 
 from holdfast_kvstore.errors import NotFound
-from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.tenants.delete_tenant import due_tenant, sweep_tenants
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
-from holdfast_metanode.state import backups, levels, tables
+from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import dropped_position
@@ -42,7 +41,7 @@ def has_work(reader: Reader, now_ms: int) -> bool:
     return is_queued or first_expired_upload(reader, now_ms) is not None
 
 
-@declare("collect_garbage", level=levels.VOLUMES)
+@declare("collect_garbage")
 def apply(change: Change, command: records.CollectGarbage) -> records.Result:
     """Takes one step. Everything in the command is checked again, so a stale one is harmless."""
     writer = change.writer
@@ -80,7 +79,7 @@ def _first(reader: Reader, queue: bytes) -> int:
 
 
 def _forget_slices(change: Change, slices: Slices, command: records.CollectGarbage) -> None:
-    tenants, is_early = set(), change.cluster().level >= levels.DISK_FAULTS
+    tenants, is_early = set(), change.rules().notes_births
     for slice_id in command.deleted_slices:
         if (record := slices.forget(slice_id, uncounts_early=is_early)) is not None:
             catalog.count_in_pool(change.writer, record.tenant_number, record.redundancy, slices=-1)
@@ -131,16 +130,16 @@ def _must_pause(change: Change, editor: VolumeEditor) -> bool:
 
 
 def _sweep_orphans(change: Change, slices: Slices, volume_id: int, budget: int) -> int:
-    """Empties a volume's deleted directories. From level 9 on, it also trims the change log."""
+    """Empties a volume's deleted directories. It also trims the change log."""
     writer, queue_key = change.writer, tables.u64_key(tables.ORPHAN_QUEUE, volume_id)
     volume = catalog.volume_of_id(writer, volume_id)
     if volume is None or volume.HasField("merge"):  # The end of a merge queues it again.
         writer.delete(queue_key)
         return 0
     usage = catalog.usage_of(writer, volume.tenant_number)
-    editor = VolumeEditor(writer, volume, usage, slices, change.now_ms, change.hot.level)
+    editor = VolumeEditor(writer, volume, usage, slices, change.now_ms, change.hot.rules)
     touched = slices.touched
-    if keeps_accounts(change) and _must_pause(change, editor):
+    if change.hot.rules.keeps_accounts and _must_pause(change, editor):
         paused = tables.u64_key(tables.PAUSED_ORPHANS, change.now_ms + _POSTPONED_MS)
         writer.put(tables.u64_key(paused, volume_id), b"")
         writer.delete(queue_key)
@@ -149,7 +148,7 @@ def _sweep_orphans(change: Change, slices: Slices, volume_id: int, budget: int) 
         done = sweep_orphans(editor, budget)
     editor.save()
     catalog.put_usage(writer, volume.tenant_number, usage)
-    if keeps_accounts(change) and volume.position_dropped < dropped_position(volume):
+    if change.hot.rules.keeps_accounts and volume.position_dropped < dropped_position(volume):
         writer.put(queue_key, writer.get(queue_key) or b"")
         done += budget
     return done + slices.touched - touched

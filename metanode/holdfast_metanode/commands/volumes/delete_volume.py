@@ -11,7 +11,7 @@ from holdfast_metanode.commands.sites.sharing import end_for_deletion
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import is_bound, require_history_right
-from holdfast_metanode.state import key_history, levels, tables, triggers
+from holdfast_metanode.state import key_history, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
@@ -23,7 +23,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare("delete_volume", level=levels.VOLUMES)
+@declare("delete_volume")
 def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     """Deletes a volume, but not its clones. If it has files or snapshots, `force` is needed."""
     caller, request, writer = change.caller_of(command.principal), command.request, change.writer

@@ -8,7 +8,6 @@ from holdfast_kvstore.namespace.editor import new_inode
 from holdfast_kvstore.namespace.tree import DIRECTORY, ROOT, inode_key
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import STANDARD_CLASSES
-from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes.pools import default_redundancy, open_pool
@@ -21,7 +20,6 @@ from holdfast_metanode.commands.volumes.requests import (
     require_history_right,
     store_volume,
 )
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.catalog import update_settings
@@ -33,7 +31,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare("create_volume", level=levels.VOLUMES)
+@declare("create_volume")
 def create_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Creates an empty volume. With `exist_ok`, returns the volume of that name if there is one."""
     caller, request = change.caller_of(command.principal), command.request
@@ -63,11 +61,7 @@ def create_volume(change: Change, command: records.VolumeCommand) -> records.Res
     return records.Result(volume=catalog.volume_of_id(change.reader, volume.id))
 
 
-def _update_level(command: records.VolumeCommand) -> int:
-    return levels.RECOVERY if command.request.redundancy else levels.VOLUMES
-
-
-@declare("update_volume", level=_update_level)
+@declare("update_volume")
 def update_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Changes a volume's quotas, audit level, change log, versioning, settings or redundancy.
 
@@ -90,10 +84,10 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
     with change.savepoint():
         update_settings(change.writer, volume, request)
         change_redundancy(change, caller, volume, command)
-    if request.HasField("changes_kept") and keeps_accounts(change):
+    if request.HasField("changes_kept") and change.hot.rules.keeps_accounts:
         queue_orphans(change.writer, volume)  # The orphan sweep also trims the change log.
     # Note the change explicitly, because the settings are stored outside the volume's record.
-    note_change(change.writer, volume, change.now_ms, change.hot.level)
+    note_change(change.writer, volume, change.now_ms, change.hot.rules)
     catalog.put_volume(change.writer, volume)
     describe_reencoding(change.reader, volume)
     return records.Result(volume=volume)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.staged_merges import drop_merge
@@ -19,7 +18,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare("change_leases", level=levels.RECOVERY)
+@declare("change_leases")
 def change_leases(change: Change, command: records.LeaseCommand) -> records.Result:
     """Recalls the delegations that block readers, and revokes leases whose recall timed out."""
     writer = change.writer

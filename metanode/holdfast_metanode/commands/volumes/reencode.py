@@ -10,7 +10,7 @@ from holdfast_kvstore.errors import Expired, FailedPrecondition, QuotaExceeded
 from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes import pools
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.accounting.ledger import Account, account_of
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
@@ -131,11 +131,7 @@ def _start(writer: Writer, owner: SliceOwner, record: pb.ReencodingRecord, sourc
 def _keep_pools(
     writer: Writer, tenant_number: int, record: pb.ReencodingRecord, kept: Collection[str]
 ) -> None:
-    """Pins the former pools in `kept` so that they are not removed, and unpins the others.
-
-    A 0.2.0 client keeps writing to the spaces of a former pool. If these had just been removed, a
-    data node might acknowledge a chunk and then drop it.
-    """
+    """Pins the former pools in `kept` so that they are not removed, and unpins the others."""
     for names, sign in ((record.kept, -1), (kept, 1)):
         for name in names:
             catalog.count_in_pool(writer, tenant_number, name, slices=sign)
@@ -147,11 +143,7 @@ def _snapshots_of(writer: Writer, owner: SliceOwner) -> list[ns.VolumeRecord]:
     return list(catalog.scan_volumes(writer, owner.tenant_number, owner.name)) if is_volume else []
 
 
-def _level(step: pb.ReencodeSlices) -> int:
-    return levels.DISK_FAULTS if step.releases_pools else levels.RECOVERY
-
-
-@declare("reencode_slices", level=_level)
+@declare("reencode_slices")
 def reencode_slices(change: Change, step: pb.ReencodeSlices) -> records.Result:
     """Queues slices, and begins and completes their copies. Any step may finish the re-encoding.
 
@@ -171,7 +163,8 @@ def reencode_slices(change: Change, step: pb.ReencodeSlices) -> records.Result:
     done_bytes = sum(_complete(writer, slices, owner, slice_id) for slice_id in step.copied)
     if (record := find_reencoding(writer, *name)) is None:
         return outcome
-    if keeps_pools_needlessly(record, change.now_ms) or (step.releases_pools and not record.source):
+    is_overdue = record.kept and record.finished_at_ms + _FORMER_POOLS_KEPT_MS <= change.now_ms
+    if (step.releases_pools or is_overdue) and not record.source:
         _keep_pools(writer, owner.tenant_number, record, ())
         pools.remove_unused_pools(change, owner.tenant_number)
     record.pending_bytes -= done_bytes
@@ -193,7 +186,7 @@ def _begin(
 ) -> list[bytes]:
     """Starts copies of slices, and charges the tenant. Raises QuotaExceeded if none fits."""
     allowance, added_bytes, refusal = change.allowance(owner.tenant_number), 0, None
-    begun, notes_birth = [], change.cluster().level >= levels.DISK_FAULTS
+    begun, notes_birth = [], change.rules().notes_births
     for slice_id in wanted:
         if (record := find_slice(change.reader, slice_id)) is None or not record.references:
             continue
@@ -246,12 +239,6 @@ def set_spaces(writer: Writer, owner: SliceOwner, spaces: Sequence[int]) -> None
             topics.put_topic(writer, each)
 
 
-def keeps_pools_needlessly(record: pb.ReencodingRecord, now_ms: int) -> bool:
-    """Returns whether the former pools of a finished change have been kept long enough."""
-    is_due = record.finished_at_ms + _FORMER_POOLS_KEPT_MS <= now_ms
-    return is_due and bool(record.kept) and not record.source
-
-
 def _forget_owner(change: Change, tenant_number: int, owner_id: int) -> None:
     writer, name = change.writer, (tenant_number, owner_id)
     if (record := find_reencoding(writer, *name)) is not None:
@@ -263,7 +250,7 @@ def _forget_owner(change: Change, tenant_number: int, owner_id: int) -> None:
         writer.delete(key)
 
 
-@declare("release_copies", level=levels.RECOVERY)
+@declare("release_copies")
 def release_copies(change: Change, command: pb.ReleaseCopies) -> records.Result:
     """Releases unneeded copies of slices. It skips slices that gained a reference meanwhile."""
     slices = Slices(change.writer, change.now_ms, command.grace_ms)

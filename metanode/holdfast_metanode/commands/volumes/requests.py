@@ -7,7 +7,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import CHANGES_KEPT_DEFAULT, CHANGES_KEPT_MAX, VOLUMES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
-from holdfast_metanode.state import key_history, levels
+from holdfast_metanode.state import key_history
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -35,8 +35,8 @@ def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeR
 
 def is_bound(change: Change, caller: Caller) -> bool:
     """Returns whether the caller is an access key whose changes to quotas and audit levels are
-    restricted. The restrictions apply from level `RECOVERY` on."""
-    return caller.key is not None and change.cluster().level >= levels.RECOVERY
+    restricted."""
+    return caller.key is not None and change.rules().restricts_keys
 
 
 def require_history_right(caller: Caller, name: str, what: str) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import AlreadyExists, QuotaExceeded
-from holdfast_kvstore.namespace.editor import INODES_LEVEL
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import SNAPSHOTS_MAX
 from holdfast_kvstore.objects.names import check_volume_name
@@ -17,7 +16,6 @@ from holdfast_metanode.commands.volumes.requests import (
     require_history_right,
     store_volume,
 )
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.change_log import ChangeLog
@@ -34,7 +32,7 @@ _INDEXED_AT_ONCE = 128
 """The most rows that the snapshot command indexes itself. Garbage collection does the rest."""
 
 
-@declare("snapshot_volume", level=levels.VOLUMES)
+@declare("snapshot_volume")
 def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Takes a read-only snapshot of a volume, in constant time.
 
@@ -67,7 +65,7 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
         position=volume.position,
         versioning=volume.versioning,
     )
-    if change.hot.level >= levels.SITE_IDENTITIES:
+    if change.hot.rules.has_site_identities:
         snapshot.revision = volume.revision = volume.revision + 1
     catalog.add_volume(writer, snapshot)
     volume.snapshots += 1
@@ -75,7 +73,7 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
     return records.Result(volume=snapshot)
 
 
-@declare("clone_volume", level=levels.VOLUMES)
+@declare("clone_volume")
 def clone_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Creates a writable copy of a volume or snapshot, in constant time.
 
@@ -98,7 +96,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     clone.inode_last, clone.versioning = source.inode_last, source.versioning
     clone.used_bytes, clone.files = source.used_bytes, source.files
     clone.residency.extend(own_rules(writer, source))
-    if live is not None and change.hot.level >= levels.MERGES:
+    if live is not None and change.hot.rules.supports_merges:
         clone.origin_id, clone.origin_inode_last = live.id, source.inode_last
         layers.set_base(writer, clone, frozen)
     store_volume(change, clone, frozen)
@@ -108,7 +106,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     return records.Result(volume=catalog.volume_of_id(writer, clone.id))
 
 
-@declare("rollback_volume", level=levels.VOLUMES)
+@declare("rollback_volume")
 def rollback_volume(change: Change, command: records.VolumeCommand) -> records.Result:
     """Returns a volume to the content of one of its snapshots, in constant time.
 
@@ -123,11 +121,11 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
     catalog.charge(volume, usage, nbytes, files)
     layers.add_reference(writer, volume.layer, -1)
     volume.layer = layers.create_layer(writer, snapshot.layer)
-    if change.hot.level >= levels.RECOVERY:
+    if change.hot.rules.notes_restores:
         volume.rolled_back_at_ms = change.now_ms
     queue_orphans(writer, volume)
     ChangeLog(writer, volume, change.now_ms).append("rollback", source=name)
-    if change.hot.level >= INODES_LEVEL:
+    if change.hot.rules.tracks_inodes:
         volume.rolled_back_position = volume.position
     catalog.put_volume(writer, volume)
     catalog.put_usage(writer, volume.tenant_number, usage)

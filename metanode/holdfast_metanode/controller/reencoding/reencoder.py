@@ -31,7 +31,6 @@ from holdfast_metanode.cluster.flash_room import (
     UnreportedCopies,
     room_bytes,
 )
-from holdfast_metanode.commands.volumes.reencode import keeps_pools_needlessly
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.backups import kept_backups
@@ -132,12 +131,12 @@ class Reencoder:
         return max(_BUSY_S, due_s - time.monotonic()) if is_busy else None
 
     def _outdated_records(self, reader: Reader) -> Iterator[_Name]:
-        table, now_ms = tables.REENCODINGS, self._member.clock.unix_ms()
+        table = tables.REENCODINGS
         rows = list(islice(reader.scan(table, self._checked), _RECORDS_PER_ROUND))
         self._checked = rows[-1][0][len(table) :] if len(rows) == _RECORDS_PER_ROUND else b""
         for key, value in rows:
             owner_id, record = int.from_bytes(key[-8:]), pb.ReencodingRecord.FromString(value)
-            if find_owner(reader, owner_id) is None or keeps_pools_needlessly(record, now_ms):
+            if find_owner(reader, owner_id) is None or (record.kept and not record.source):
                 yield int.from_bytes(key[len(table) : -8]), owner_id
 
     async def _advance(
@@ -145,6 +144,7 @@ class Reencoder:
     ) -> None:
         current = self._passes[name]
         step = pb.ReencodeSlices(tenant_number=name[0], owner=name[1], serial=record.serial)
+        step.releases_pools = bool(record.kept)
         try:
             if owner is None:
                 await self._propose(step)

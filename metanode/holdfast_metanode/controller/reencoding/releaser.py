@@ -30,7 +30,7 @@ _SLICES_PER_ROUND = 1 << 18
 _SLICES_PER_PAGE = 500
 _CHANGING = "changing"
 """Stands in for the pool name of a volume or topic that is being re-encoded. Its slices keep all
-their copies, because clients of 0.2.0 may still read the old ones. The old copies are released
+their copies, because clients try the old ones first. The old copies are released
 early only if the re-encoding needs their space."""
 
 

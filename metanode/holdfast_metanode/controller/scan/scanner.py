@@ -28,7 +28,7 @@ from holdfast_metanode.controller.scan.lost_files import LostFiles
 from holdfast_metanode.controller.scan.orphans import Orphans, count_newer
 from holdfast_metanode.controller.scan.pages import Pages
 from holdfast_metanode.controller.scan.search import Search
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.slice_copies import copies_of, retired_key
 from holdfast_metanode.state.namespace.slices import find_record
 from holdfast_metanode.state.recovery import recovery_of
@@ -144,7 +144,7 @@ class Scanner:
             # Keep the earlier findings: a loss cannot be confirmed while its owners are down.
             result.lost, found.summary.lost_files = before.lost, before.summary.lost_files
             found.summary.lost_chunks = before.summary.lost_chunks
-        if stored.lost_files != found.summary.lost_files and member.has_level(levels.RECOVERY):
+        if stored.lost_files != found.summary.lost_files:
             await self._propose(RecoveryCommand(note_scan=found.summary))
         return result
 
@@ -183,9 +183,8 @@ class Scanner:
         elif newer := count_newer(found, epoch):
             self._orphans.forget()
             found.summary.unexplained_chunks = len(found.orphans)
-            if member.has_level(levels.DISK_FAULTS):
-                cause = f"the data nodes have {newer} chunks that are newer than the metadata"
-                await begin_recovery(member, recovery.generation, cause)
+            cause = f"the data nodes have {newer} chunks that are newer than the metadata"
+            await begin_recovery(member, recovery.generation, cause)
         else:
             settle = partial(self._orphans.settle, found, recovery.approved_epoch, may_delete)
             await self._in_thread(settle)

@@ -17,7 +17,6 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.topics.cleaner import Cleaner
 from holdfast_metanode.controller.topics.segment_data import (
     Upload,
-    fitted_to,
     read_segments,
     sources_of,
     spaces_of,
@@ -169,7 +168,6 @@ class _Pass:
                 topic.id,
                 spaces_of(self._member, view, topic),
                 topic.redundancy,
-                fitted_to(topic, page),
             )
         step = pb.CompactSegments()
         for run in runs:

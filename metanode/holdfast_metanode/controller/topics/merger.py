@@ -15,7 +15,6 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.topics.segment_data import (
     Sources,
     Upload,
-    fitted_to,
     read_segments,
     sources_of,
     spaces_of,
@@ -93,7 +92,7 @@ class Merger:
                 pool = topic.tenant_number, topic.redundancy
                 same = (it.upload.spaces for it in jobs if it.pool == pool)
                 spaces = next(same, None) or spaces_of(self._member, view, topic)
-                upload = Upload(topic_id, spaces, topic.redundancy, fitted_to(topic, plan.segments))
+                upload = Upload(topic_id, spaces, topic.redundancy)
                 jobs.append(_Job(plan, upload, merge))
                 segments, read_bytes = segments + len(plan.segments), read_bytes + plan.read_bytes
                 if segments >= SEGMENTS_PER_PLAN or read_bytes >= READ_BYTES_PER_PLAN:

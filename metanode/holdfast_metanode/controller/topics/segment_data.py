@@ -46,8 +46,6 @@ class Upload:
     topic_id: int
     spaces: list[SpaceAccess]
     redundancy: str
-    fitted_to: str = ""
-    """The topic's redundancy if slices may use fitted size classes, and otherwise empty."""
     data: dict[bytes, bytes] = field(default_factory=dict)
     error: Exception | None = None
     """The error that kept some slices from being written."""
@@ -59,16 +57,8 @@ class Upload:
 
     def shape(self, slice_id: bytes) -> ns.SliceShape:
         length = len(self.data[slice_id])
-        size_class = size_class_for(length, len(self.spaces), self.fitted_to)
+        size_class = size_class_for(length, len(self.spaces), self.redundancy)
         return ns.SliceShape(size_class=size_class, chunks=chunks_for(length, size_class))
-
-
-def fitted_to(topic: pb.TopicRecord, sources: Iterable[pb.Segment]) -> str:
-    """Returns the topic's redundancy if any of `sources` has a fitted size class, or else "".
-
-    If none has, the topic's clients may still run 0.2.0, which reads only the standard classes.
-    """
-    return topic.redundancy if any(extents.has_fitted(it.extent) for it in sources) else ""
 
 
 def spaces_of(member: MemberContext, view: StateView, topic: pb.TopicRecord) -> list[SpaceAccess]:

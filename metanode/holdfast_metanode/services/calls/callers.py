@@ -13,7 +13,6 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.auth import api_keys
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller, api_key_id, find_access_key
 from holdfast_metanode.state.revocations import holder_of
 from holdfast_metanode.state.view import StateView
@@ -160,7 +159,7 @@ def ticket_holder(caller: Caller) -> int:
 def calling_api_key(member: MemberContext) -> str:
     """Returns the `creator` to store: the id of the present call's API key, if it has one."""
     key_id = CALL.get().key
-    return key_id if key_id.startswith("api-") and member.has_level(levels.REVOCATIONS) else ""
+    return key_id if key_id.startswith("api-") and member.rules().revokes_tickets else ""
 
 
 def tenant_number() -> int:

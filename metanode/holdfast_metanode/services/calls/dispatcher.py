@@ -50,12 +50,16 @@ from holdfast_metanode.cluster.tenant_gate import TenantGate
 from holdfast_metanode.connection import Connection
 from holdfast_metanode.services.calls.key_uses import KeyUses
 from holdfast_metanode.services.calls.refusals import claim, count_event
+from holdfast_metanode.upgrade.steps import Migration
 from holdfast_proto.audit_pb2 import AuditRecord
 
 _LOG = structlog.get_logger("services")
 _TENANT_SERVICES = ("Tenancy", "Namespace", "Sites", "Streams", "Triggers", "TenantAudit", "Roles")
 _GATED_SERVICES = frozenset((*_TENANT_SERVICES, "TokenExchange", "SiteLink"))
 """The services that answer from tenants' keys and data, and therefore pass the `TenantGate`."""
+_FOR_MEMBERS = ("Raft", "Members", "Clocks")
+_FOR_MIGRATION = ("Admin/Status", "Admin/RemoveMember")
+"""All that an operator can call before the migration, which a lost member would hold up."""
 _TOKEN_OF_SERVICE = {
     "Admin": ADMIN_TOKEN,
     "AdminAudit": ADMIN_TOKEN,
@@ -126,9 +130,15 @@ class Dispatcher:
     """Runs calls. Its methods take and return serialized messages, and raise only HoldfastError."""
 
     def __init__(
-        self, member: MemberContext, metrics: RequestMetrics, key_uses: KeyUses, gate: TenantGate
+        self,
+        member: MemberContext,
+        metrics: RequestMetrics,
+        key_uses: KeyUses,
+        gate: TenantGate,
+        migration: Migration,
     ) -> None:
         self._gate = gate
+        self._migration = migration
         self._member = member
         self._metrics = metrics
         self._key_uses = key_uses
@@ -222,6 +232,7 @@ class Dispatcher:
                 f"{REQUEST_BYTES_MAX}"
             )
         if route.service in _GATED_SERVICES:
+            self._migration.check(is_tenant=True)
             self._gate.check()
         if route.service == "TokenExchange":
             call.actor = "unauthenticated"
@@ -229,6 +240,8 @@ class Dispatcher:
             call.actor = self._check_token(route, call) or self._check_signature(route, call, body)
             call.key = call.actor.partition(":")[2]
             call.connection.is_authenticated = True
+            if route.service not in _FOR_MEMBERS and route.operation not in _FOR_MIGRATION:
+                self._migration.check(is_tenant=False)
         elif (key := _key_of(call)) is not None:
             call.credential = (headers.get(TENANT, ""), key)
         else:

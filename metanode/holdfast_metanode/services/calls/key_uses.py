@@ -12,7 +12,6 @@ from holdfast_metanode.audit.rules import not_audited
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import Channels
-from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
@@ -55,7 +54,7 @@ class KeyUses:
 
     async def _step(self, member: MemberContext, channels: Channels) -> None:
         batch = dict(islice(self._waiting.items(), _BATCH_MAX))
-        if batch and member.has_level(levels.RECOVERY):
+        if batch:
             await _store(member, channels, ns.KeyUses(used_at_ms=batch))
             for key_id, at_ms in batch.items():
                 if self._waiting[key_id] == at_ms:

@@ -10,8 +10,9 @@ from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, Unavailable, WrongCluster
 from holdfast_kvstore.qos.shares import DemandTable
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.security.secret import CLOCK_HEADER, SIGNATURE_HEADER, signed_time_s
+from holdfast_kvstore.security.secret import CLOCK_HEADER
 from holdfast_kvstore.settings.addresses import TLS_SCHEME
+from holdfast_kvstore.upgrade import older_release
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_marks import log_reported_marks
@@ -19,13 +20,12 @@ from holdfast_metanode.cluster.rollback import check_witness, witness_of
 from holdfast_metanode.cluster.updates import NodeUpdates
 from holdfast_metanode.services.calls.refusals import count_reported
 from holdfast_metanode.services.operators.admin import whole_weight
-from holdfast_metanode.state import levels, recovery
+from holdfast_metanode.state import recovery
 from holdfast_metanode.state.flash_marks import describe_flash
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.audit_pb2 import AuditRecord
-from holdfast_proto.members_pb2 import Witness
 from holdfast_proto.meta_pb2_grpc import MembershipServicer
 from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
 
@@ -46,7 +46,7 @@ class MembershipService(MembershipServicer):
     @audited("id")
     async def Join(self, request: meta.JoinRequest, context: Any) -> meta.JoinReply:
         member = self._member
-        self._hear_witness(request.witness)
+        self._hear_witness(request)
         with member.machine.view() as view:
             cluster = view.cluster()
             if request.cluster_id == cluster.cluster_id:
@@ -54,7 +54,7 @@ class MembershipService(MembershipServicer):
         await check_witness(member, request.witness, request.id)
         with member.machine.view() as view:
             _check_reported(view)
-        cluster_id, level = cluster.cluster_id, cluster.level
+        cluster_id = cluster.cluster_id
         if request.cluster_id and request.cluster_id != cluster_id:
             raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
         self._check_tls(request.tcp_address)
@@ -76,9 +76,7 @@ class MembershipService(MembershipServicer):
                 rack=request.rack,
                 weight=whole_weight(request.weight) or 1,
                 capacity_bytes=request.capacity_bytes,
-                # Below level `DURABLE`, the node joins without this flag. Once the level is
-                # reached, a heartbeat's reply makes it join again.
-                takes_durable=request.takes_durable and level >= levels.DURABLE,
+                takes_durable=request.takes_durable,
             )
         )
         result = await member.proposer.propose(command, request.client_id, request.sequence)
@@ -106,11 +104,13 @@ class MembershipService(MembershipServicer):
             change = records.SetWeight(node=known.id, weight=weight)
             await self._member.proposer.propose(records.Command(set_weight=change))
 
-    def _hear_witness(self, witness: Witness) -> None:
-        """On a follower, gives `LogGuard` the log position that a data node saw. Raises
-        NotLeader."""
+    def _hear_witness(self, request: meta.JoinRequest | meta.HeartbeatRequest) -> None:
+        """On a follower, gives `LogGuard` the log position that a data node saw. Raises NotLeader,
+        or refuses a node that is too old to send one."""
+        if not request.HasField("witness"):
+            raise older_release("this data node")
         if not self._member.leads():
-            self._member.host.guard.hear_witness(witness)
+            self._member.host.guard.hear_witness(request.witness)
         self._member.require_leader()
 
     def _check_not_running(self, request: meta.JoinRequest) -> None:
@@ -126,20 +126,14 @@ class MembershipService(MembershipServicer):
         )
 
     def _hear_clock(self, view: StateView, node_id: int, context: Any, boot_id: str = "") -> None:
-        """Notes a node's time of day. An earlier release reveals it only in its signature."""
+        """Notes a node's time of day."""
         try:
             node = view.map().node(node_id)
         except NotFound:
             return
-        metadata = context.headers
-        told = metadata.get(CLOCK_HEADER, "")
+        told = context.headers.get(CLOCK_HEADER, "")
         if told.isdecimal() and len(told) < _TIME_DIGITS_MAX:
-            unix_ms = int(told)
-        elif context.is_framed:
-            return  # The signature of a framed connection is as old as the connection.
-        else:
-            unix_ms = signed_time_s(metadata[SIGNATURE_HEADER]) * 1000 + 500
-        self._member.clock.hear(f"data node {node.id}", boot_id or node.boot_id, unix_ms)
+            self._member.clock.hear(f"data node {node.id}", boot_id or node.boot_id, int(told))
 
     def _check_tls(self, address: str) -> None:
         has_tls = address.startswith(TLS_SCHEME)
@@ -157,7 +151,7 @@ class MembershipService(MembershipServicer):
     @not_audited
     async def Heartbeat(self, request: meta.HeartbeatRequest, context: Any) -> meta.HeartbeatReply:
         member = self._member
-        self._hear_witness(request.witness)
+        self._hear_witness(request)
         with member.machine.view() as view:
             self._hear_clock(view, request.id, context)
         await check_witness(member, request.witness, request.id)
@@ -178,8 +172,7 @@ class MembershipService(MembershipServicer):
                 node.id, node.incarnation, request.load, now_ms, omits_usage=request.omits_usage
             )
             has_usage = heard.usage is not None
-        is_news = node.takes_durable != request.takes_durable
-        join_again = not known or (is_news and cluster_map.level >= levels.DURABLE)
+        join_again = not known or node.takes_durable != request.takes_durable
         # The node lease is shorter than `down_after_ms`, by a margin for clock drift.
         lease_ms = member.config.nodes.down_after_ms * 3 // 4
         return meta.HeartbeatReply(
@@ -296,7 +289,6 @@ class MembershipService(MembershipServicer):
 def _check_reported(view: StateView) -> None:
     if recovery.recovery_of(view.reader).awaits_nodes:
         raise FailedPrecondition(
-            "the metadata was restored, and the cluster waits for the reports of its data nodes; "
-            "a node of an earlier release must be upgraded to send one",
+            "the metadata was restored, and the cluster waits for the reports of its data nodes",
             reason=Reason.RESTORED,
         )

@@ -8,6 +8,7 @@ import zlib
 from collections.abc import AsyncIterator
 from typing import Any
 
+import structlog
 from google.protobuf.message import DecodeError
 
 from holdfast_kvstore.errors import (
@@ -19,6 +20,7 @@ from holdfast_kvstore.errors import (
     WrongNode,
 )
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.upgrade import older_release
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.comparison import report_state
 from holdfast_metanode.cluster.context import MemberContext
@@ -27,11 +29,13 @@ from holdfast_metanode.cluster.membership import add_member, rejoin_index
 from holdfast_metanode.raft.requests import CheckpointRead, CheckpointWanted, Received, RowsReceived
 from holdfast_metanode.raft.transfer import descriptor_of
 from holdfast_metanode.services.operators.node_info import member_statuses
+from holdfast_metanode.upgrade.rules import RELEASES_REFUSED
 from holdfast_native import RaftMessage, RaftMessageError
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import recovery_pb2
 from holdfast_proto.meta_pb2_grpc import RaftServicer
 
+_LOG = structlog.get_logger("raft")
 _PROGRESS_INTERVAL_MS = 50
 
 
@@ -41,6 +45,7 @@ class RaftService(RaftServicer):
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._own_id = b""
+        self._refused: set[int] = set()
 
     @not_audited
     async def Exchange(
@@ -55,14 +60,24 @@ class RaftService(RaftServicer):
             if batch.rows:
                 continue  # Drop rows until a batch of messages has passed the checks below.
             self._check_recipient(batch)
+            self._member.peer_versions[sender := getattr(batch, "from")] = batch.version
+            if batch.version in RELEASES_REFUSED:
+                raise self._refusal_of(sender)
             if batch.HasField("greeting"):
                 self._member.host.guard.hear(batch.greeting)
                 self._member.peer_disks[batch.greeting.id] = tuple(batch.greeting.disks)
-            self._member.peer_versions[getattr(batch, "from")] = batch.version
             self._member.host.submit(Received(batch.messages))
             if own and batch.cluster_id and batch.messages:
                 context.on_request = self._receive
         return meta.RaftDone()
+
+    def _refusal_of(self, sender: int) -> FailedPrecondition:
+        """An old member does not log why it is refused, so this one reports it, once."""
+        error = older_release(f"metadata node {sender}")
+        if sender not in self._refused:
+            self._refused.add(sender)
+            _LOG.error("refused a member", reason=error.message)
+        return error
 
     def _receive(self, body: bytes) -> None:
         try:

@@ -16,11 +16,9 @@ from holdfast_kvstore.settings.addresses import TLS_SCHEME, split_address
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.audit.logs import archive_redundancy
 from holdfast_metanode.services.operators.node_info import lacking_chunks, member_statuses
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.maintenance import windows_of
 from holdfast_metanode.state.namespace.former_pools import former_pools, former_spaces
 from holdfast_metanode.state.view import ARCHIVE_TENANT, StateView
-from holdfast_proto import command_pb2 as records
 from holdfast_proto.meta_pb2 import MaintenanceRequest
 
 MAINTENANCE_S_MAX = 7 * 86_400
@@ -32,13 +30,11 @@ def _durable_spaces(view: StateView) -> Iterator[SpaceSpec]:
     return (spec for spec in specs if spec.is_durable)
 
 
-async def check_enough_remain(member: MemberContext, node_id: int) -> None:
+def check_enough_remain(member: MemberContext, node_id: int) -> None:
     """Raises FailedPrecondition if too few nodes would remain for the owners of durable blocks.
 
-    Empty pools that need too many nodes are removed. The audit archive does not count, because its
-    redundancy is lowered as the cluster shrinks.
+    The audit archive does not count, because its redundancy is lowered as the cluster shrinks.
     """
-    is_current = member.has_level(levels.DISK_FAULTS)
     with member.machine.view() as view:
         remaining = sum(
             node.id != node_id
@@ -55,13 +51,13 @@ async def check_enough_remain(member: MemberContext, node_id: int) -> None:
         ignored = {number for pool in former for number in pool.record.spaces}
         needed = max(
             (
-                1 if is_current and spec.tenant_number == ARCHIVE_TENANT else spec.redundancy.owners
+                1 if spec.tenant_number == ARCHIVE_TENANT else spec.redundancy.owners
                 for spec in _durable_spaces(view)
                 if spec.number not in ignored
             ),
             default=0,
         )
-        in_use = next((pool for pool in former if not (pool.is_empty and is_current)), None)
+        in_use = next(iter(former), None)
         tenant = in_use and view.tenant_of_number(in_use.tenant_number).name
     if remaining < needed:
         raise FailedPrecondition(
@@ -69,14 +65,11 @@ async def check_enough_remain(member: MemberContext, node_id: int) -> None:
             f"are up; {remaining} are left without node {node_id}: add another one first"
         )
     if in_use is not None:
-        advice = "wait until they are deleted, and release the backups that hold them"
         raise FailedPrecondition(
             f"the old copies of tenant {tenant!r} with its former redundancy {in_use.redundancy} "
             f"need more data nodes than the {remaining} that are left without node {node_id}: "
-            + (advice if is_current else "run `holdfast member raise-level`, or wait for a day")
+            "wait until they are deleted, and release the backups that hold them"
         )
-    for step in (step for pool in former for step in pool.releases):
-        await member.proposer.propose(records.Command(reencode_slices=step))
 
 
 def check_maintenance(member: MemberContext, request: MaintenanceRequest) -> None:

@@ -37,9 +37,9 @@ from holdfast_metanode.state import maintenance
 from holdfast_metanode.state.access import api_key_id
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
-from holdfast_metanode.state.levels import LEVEL_MAX, REVOCATIONS
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import space_info, tenant_info
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import accounts_pb2
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import cache_pb2 as cache
@@ -190,9 +190,9 @@ class AdminService(AdminServicer):
         created = await old_keys.describe_created(member, tenant)
         if created and not request.created:
             raise old_keys.choice_needed(tenant, created)
-        if revokes and created and not member.has_level(REVOCATIONS):
+        if revokes and created and not member.rules().revokes_tickets:
             raise FailedPrecondition(
-                f"revoking what a key has created needs feature level {REVOCATIONS}: upgrade all "
+                "revoking what a key has created needs feature level 11: upgrade all "
                 "metadata nodes, or pass `--created keep` and revoke it by hand"
             )
         if revokes:  # While the old key exists, a repeated call finds all that is left.
@@ -200,7 +200,7 @@ class AdminService(AdminServicer):
         command = records.Command(revoke_old_keys=records.RevokeOldKeys(name=request.name))
         # Without a choice, nothing that the old key has created since the search may remain either.
         ends_all = request.created != "keep"
-        command.revoke_old_keys.stops_triggers = ends_all and member.has_level(REVOCATIONS)
+        command.revoke_old_keys.stops_triggers = ends_all and member.rules().revokes_tickets
         result = await self._revoke_keys(command, request, kept=1)
         if ends_all:
             await old_keys.revoke_created(member, result.tenant)
@@ -300,7 +300,7 @@ class AdminService(AdminServicer):
     async def _check_spared(self, node_id: int) -> None:
         """Raises FailedPrecondition if the other nodes could not take this node's durable data."""
         await self._member.proposer.read_point()  # A new leader must see the drains in progress.
-        await check_enough_remain(self._member, node_id)
+        check_enough_remain(self._member, node_id)
         cluster_map = self._layout()[0]
         if cluster_map.durable and cluster_map.node(node_id).owns:
             loads = await reported_loads(self._member)

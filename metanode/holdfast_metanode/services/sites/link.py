@@ -14,8 +14,6 @@ from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
-from holdfast_metanode.state import levels
-from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.directories import directory_for, entry_of
@@ -179,7 +177,7 @@ def _replica_state(reader: Reader, volume_id: int) -> pb.SiteReply:
         point=replica.point,
         snapshots=[snapshot.id for snapshot in replica.snapshots],
         peers=[peer.info.name for peer in linked],
-        takes_parts=has_level(reader, levels.RECOVERY),
+        takes_parts=True,
         unfinished=0 if replica.staged.is_final else replica.staged.point,
     )
     if shared.sharing.moving_to:

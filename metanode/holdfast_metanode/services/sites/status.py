@@ -54,7 +54,7 @@ def sharing_status(
         if export.HasField("position"):
             copy.has_replica, copy.position, copy.as_of_ms = True, export.position, export.as_of_ms
             copy.lag_changes = count_changes(volume, export.position, volume.position)
-            if export.base_digest != digest_of(reader, volume, view.cluster().level):
+            if export.base_digest != digest_of(reader, volume):
                 copy.lag_changes = max(1, copy.lag_changes)
         if copy.lag_changes:
             copy.lag_ms = max(0, now_ms - (behind_since_ms(reader, volume, export) or now_ms))

@@ -17,7 +17,7 @@ from holdfast_metanode.commands.sites import exports, leases
 from holdfast_metanode.services.calls.admission import schedule_calls
 from holdfast_metanode.services.calls.callers import ADMITTED_CALLER, require_active
 from holdfast_metanode.services.sites import calls
-from holdfast_metanode.services.tenants.namespace import NamespaceService, require_known
+from holdfast_metanode.services.tenants.namespace import NamespaceService
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import find_slice
@@ -51,7 +51,6 @@ class VolumeCalls:
         """Serves one call, or raises PermissionDenied. The caller must first await
         `Proposer.read_point`, so that the local state is current."""
         kind, site, present = call.WhichOneof("call"), peer.info.name, CALL.get()
-        require_known(self._member, call.key)
         with self._member.machine.view() as view:
             number = view.tenant_number(call.tenant[:128])
             if number is None or number not in peer.tenants:

@@ -9,13 +9,11 @@ from itertools import islice
 from typing import Any
 
 from holdfast_kvstore.errors import (
-    FailedPrecondition,
     HoldfastError,
     InvalidArgument,
     PermissionDenied,
 )
 from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, PART_OF, Action
-from holdfast_kvstore.objects.extents import refuse_fitted
 from holdfast_kvstore.objects.limits import (
     DERIVED_KEY_PERIOD_MS,
     DERIVED_READ_CHARACTERS_MAX,
@@ -26,6 +24,7 @@ from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import CLIENT_ADDRESS_HEADER
 from holdfast_kvstore.security.secret import Secret
+from holdfast_kvstore.upgrade import older_release
 from holdfast_metanode.audit.call import CALL, set_client_address
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
@@ -57,10 +56,8 @@ from holdfast_metanode.services.calls.writes import (
 from holdfast_metanode.services.tenants.new_space import (
     durable_chunk_bytes_max,
     reencoding_room_bytes,
-    require_ticket_rights,
     wait_pool_placed,
 )
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import (
     Caller,
     access_key_ids,
@@ -114,6 +111,8 @@ class NamespaceService(NamespaceServicer):
     async def Write(self, request: ns.WriteBatch, context: Any) -> ns.BatchResults:
         check_batch(len(request.operations))
         _, caller = await authenticate_writer(self._member)
+        if any(it.shapes and not it.takes_spaces for it in request.operations):
+            raise older_release("this client")  # It would write to the spaces of a former pool.
         command = write_command(self._member, caller, request)
         result = await self._propose(command, caller, request)
         return write_reply(self._member, caller, request, result)
@@ -147,6 +146,8 @@ class NamespaceService(NamespaceServicer):
     def _run_reads(
         self, request: ns.ReadBatch, view: StateView, caller: Caller
     ) -> tuple[ns.BatchResults, list[AuditRecord], Blockers]:
+        if not (request.knows_fitted or caller.site):  # A site has checked its own clients.
+            raise older_release("this client")
         memo, operations, nbytes = self._member.machine.memo, request.operations, 0
         reply = ns.BatchResults()
         reply.grace_ms, reply.can_wait, left = self._grace_ms, True, len(operations)
@@ -158,10 +159,6 @@ class NamespaceService(NamespaceServicer):
             result = reply.results.add()
             try:
                 reads.run(operation, result)
-                # An old client cannot read the fitted size classes. Another site's batches mix the
-                # requests of old and new clients, so they are not checked here.
-                if not (request.knows_fitted or caller.site) and operation.kind == operation.OPEN:
-                    refuse_fitted(result.entry.inode.extents)
             except HoldfastError as error:
                 if error.reason is Reason.REPAIRING:
                     raise  # Fail the whole call, because clients do not retry single operations.
@@ -183,7 +180,7 @@ class NamespaceService(NamespaceServicer):
         chunk_bytes_max = 0
         if not exists:
             check_store_room(self._member)
-            chunk_bytes_max = await durable_chunk_bytes_max(self._member, "a volume")
+            chunk_bytes_max = await durable_chunk_bytes_max(self._member)
         volume = await self._manage("create_volume", request, chunk_bytes_max)
         await wait_pool_placed(self._member, volume, f"volume {volume.name!r}")
         return volume
@@ -236,7 +233,7 @@ class NamespaceService(NamespaceServicer):
         await authenticate_writer(self._member)
         check_store_room(self._member)
         what = f"the storage for {request.redundancy[:32]}"
-        chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
+        chunk_bytes_max = await durable_chunk_bytes_max(self._member)
         room_bytes = reencoding_room_bytes(self._member, request.redundancy)
         volume = await self._manage("update_volume", request, chunk_bytes_max, room_bytes)
         await wait_pool_placed(self._member, volume, what)
@@ -313,14 +310,12 @@ class NamespaceService(NamespaceServicer):
     ) -> ns.AccessKeyReply:
         tenant, caller = await authenticate_writer(self._member)
         caller.require_tenant_key("creating an access key")
-        require_ticket_rights(self._member, "an access key")
         check_store_room(self._member)
         secret, now_ms = self._member.secret, self._member.clock.unix_ms()
         key = access_keys.record_of(
             secret, tenant.number, access_keys.new_key_info(request, now_ms)
         )
         key.creator = calling_api_key(self._member)
-        require_known(self._member, key.info)
         result = await self._propose(records.Command(create_access_key=key), caller, request)
         # After a retry, the stored key is that of the first attempt.
         stored = result.access_key
@@ -339,8 +334,6 @@ class NamespaceService(NamespaceServicer):
             info.id = derived_id(view.reader, secret, tenant.number, info)
             key = find_access_key(view.reader, info.id)
         if key is None:
-            require_ticket_rights(member, "an access key")
-            require_known(member, info)
             check_store_room(self._member)
             info.created_at_ms = now_ms
             new = access_keys.record_of(secret, tenant.number, info)
@@ -373,15 +366,6 @@ class NamespaceService(NamespaceServicer):
     ) -> records.Result:
         client_id = session_id(caller, request.client_id)
         return await self._member.proposer.propose(command, client_id, request.sequence)
-
-
-def require_known(member: MemberContext, key: ns.AccessKeyInfo) -> None:
-    """Raises FailedPrecondition while some members may not understand a key."""
-    if key.scope.rules and not member.has_level(levels.RECOVERY):
-        raise FailedPrecondition(
-            "a key with several rules, or with the actions create, delete-current or audit, needs "
-            f"feature level {levels.RECOVERY}: upgrade all metadata nodes"
-        )
 
 
 def _list_access_keys(

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import CACHE, SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, QuotaExceeded, Unavailable
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_room import room_bytes
 from holdfast_metanode.services.capacity_checks import reported_loads
-from holdfast_metanode.state.levels import DISK_FAULTS, DURABLE
 from holdfast_metanode.state.namespace.catalog import pool_spaces
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.topology.cache_redundancy import cache_redundancy
@@ -28,7 +26,6 @@ from holdfast_proto import command_pb2 as records
 
 SPACES_MAX = 1 << 20
 """The most spaces in a cluster, because data nodes receive all of them in one message."""
-_TICKET_VERSION_WITH_RIGHTS = 3
 
 
 def choose_redundancy(view: StateView, operation: records.CreateSpace, automatic: str) -> None:
@@ -61,8 +58,8 @@ def check_new_space(view: StateView, spec: SpaceSpec, *, force: bool, write_quor
     if spec.redundancy.is_erasure_coded:
         placed = replace(cluster_map, nodes=placed_on(cluster_map))
         check_shard_requirements(placed, spec.redundancy, force=force)
-    if not spec.is_durable or view.cluster().level < DURABLE:
-        return  # Below that level, nodes report no flash, and the command is refused anyway.
+    if not spec.is_durable:
+        return
     taking = check_durable_requirements(cluster_map, spec, force=force)
     if taking < write_quorum:
         raise FailedPrecondition(
@@ -100,37 +97,14 @@ def _is_placed(member: MemberContext, spec: SpaceSpec, all_up: bool) -> bool:
     return has_places(cluster_map, owners, all_up=all_up)
 
 
-def require_ticket_rights(member: MemberContext, what: str) -> None:
-    """Raises FailedPrecondition if a running data node would refuse the tickets of `what`.
-
-    Only the leader knows this, from heartbeats.
-    """
-    with member.machine.view() as view:
-        nodes = view.map().nodes
-    for node in nodes:
-        heard = member.detector.heard_from(node.id)
-        if heard is None or heard.is_join or node.state not in (NodeState.UP, NodeState.DRAINING):
-            continue
-        if heard.load.ticket_version < _TICKET_VERSION_WITH_RIGHTS:
-            raise FailedPrecondition(
-                f"cannot create {what}: data node {node.id} ({node.host}) still runs an earlier "
-                "release, which refuses its tickets; upgrade all data nodes first",
-                node=str(node.id),
-            )
-
-
-async def durable_chunk_bytes_max(member: MemberContext, what: str) -> int:
-    """Returns the largest chunk that every data node can store in a new pool, or 0 if unknown.
-    Raises the errors of `require_ticket_rights`."""
+async def durable_chunk_bytes_max(member: MemberContext) -> int:
+    """Returns the largest chunk that every data node can store in a new pool, or 0 if unknown."""
     loads = await reported_loads(member)
-    require_ticket_rights(member, what)
     return min(filter(None, (load.durable_block_bytes_max for load in loads.values())), default=0)
 
 
-def reencoding_room_bytes(member: MemberContext, redundancy: str) -> int | None:
-    """Returns the flash that a change to `redundancy` may use, or None below its feature level."""
-    if not member.has_level(DISK_FAULTS):
-        return None
+def reencoding_room_bytes(member: MemberContext, redundancy: str) -> int:
+    """Returns the flash that a change to `redundancy` may use."""
     with member.machine.view() as view:
         return room_bytes(view.map(), member.detector.loads(), Redundancy.parse(redundancy))
 

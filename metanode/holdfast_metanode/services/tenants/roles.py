@@ -28,7 +28,6 @@ from holdfast_metanode.services.calls.callers import (
     authenticate_writer,
     calling_api_key,
 )
-from holdfast_metanode.services.tenants.new_space import require_ticket_rights
 from holdfast_metanode.state import access
 from holdfast_metanode.state.key_history import last_use
 from holdfast_metanode.state.view import StateView
@@ -60,7 +59,6 @@ class RolesService(RolesServicer):
                 f"the cluster does not know the issuer {request.trust.issuer!r:.200}: an operator "
                 "must add exactly this URL to identity.issuers on the metadata nodes"
             )
-        require_ticket_rights(member, "a role")
         check_store_room(member)
         wanted = ns.AccessKeyRequest(description=request.description, scope=request.scope)
         info = access_keys.new_key_info(wanted, member.clock.unix_ms())

@@ -11,6 +11,7 @@ from holdfast_kvstore.errors import InvalidArgument, PermissionDenied
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_kvstore.streams import limits, settings
+from holdfast_kvstore.upgrade import older_release
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned
@@ -62,7 +63,7 @@ class StreamsService(StreamsServicer):
         chunk_bytes_max = 0
         if not exists:
             check_store_room(self._member)
-            chunk_bytes_max = await durable_chunk_bytes_max(self._member, "a topic")
+            chunk_bytes_max = await durable_chunk_bytes_max(self._member)
         topic = await self._manage("create_topic", request, chunk_bytes_max)
         await wait_pool_placed(self._member, topic, f"topic {topic.name!r}")
         return topic
@@ -74,7 +75,7 @@ class StreamsService(StreamsServicer):
         await authenticate_writer(self._member)
         check_store_room(self._member)
         what = f"the storage for {request.redundancy[:32]}"
-        chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
+        chunk_bytes_max = await durable_chunk_bytes_max(self._member)
         room_bytes = reencoding_room_bytes(self._member, request.redundancy)
         topic = await self._manage("update_topic", request, chunk_bytes_max, room_bytes)
         await wait_pool_placed(self._member, topic, what)
@@ -151,7 +152,7 @@ class StreamsService(StreamsServicer):
 
         An empty topic needs no commit, so it does not stop a group that works in other topics.
         """
-        caller.require_group_member(query.group, view.cluster().level)
+        caller.require_group_member(query.group, view.rules())
         tenant = view.tenant_of_number(caller.tenant_number)
         if (allowance := Allowance.of(view, tenant, self._member.share_bytes())).is_full():
             found = list(_covered(view.reader, caller, query, Action.READ))
@@ -172,6 +173,8 @@ class StreamsService(StreamsServicer):
 
     @not_audited
     async def Fetch(self, request: pb.FetchRequest, context: Any) -> pb.FetchReply:
+        if not request.knows_fitted:
+            raise older_release("this client")
         if len(request.items) > limits.FETCH_ITEMS_MAX:
             raise InvalidArgument(f"a fetch can name at most {limits.FETCH_ITEMS_MAX} partitions")
         clock = self._member.clock
@@ -216,7 +219,7 @@ def _list_offsets(request: pb.TopicQuery, view: StateView, caller: Caller) -> pb
         limits.check_group_name(request.group)
         caller.require_group(request.group)
         if request.as_member:
-            caller.require_group_member(request.group, view.cluster().level)
+            caller.require_group_member(request.group, view.rules())
         page.readable.extend(caller.readable_topics)
     work, reader = 0, view.reader
     first, _, after = request.start_after.partition("/")

@@ -14,7 +14,6 @@ from holdfast_kvstore.errors import (
     PermissionDenied,
 )
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.slices import FITTED_LEVEL
 from holdfast_kvstore.security.tickets import Rights
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
@@ -320,7 +319,7 @@ def _selected_number(reader: Reader, tenant_number: int, request: meta.OpenSpace
             return spaces[request.size_class]
     raise NotFound(
         f"there is no space for chunks of size class {request.size_class}: the volume or topic was "
-        f"deleted, or this site needs feature level {FITTED_LEVEL} (`holdfast member raise-level`)"
+        "deleted"
     )
 
 

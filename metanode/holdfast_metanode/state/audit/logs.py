@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from itertools import islice
 
 from holdfast_kvstore.security.audit import Category, chain_hash
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
@@ -63,7 +64,7 @@ def has_archive(reader: Reader) -> bool:
     first durable space changes how groups are placed.
     """
     counters = records.CountersRecord.FromString(reader.get(tables.COUNTERS) or b"")
-    return levels.has_level(reader, levels.RECOVERY) and counters.durable_spaces > 0
+    return rules_in(reader).archives_audit and counters.durable_spaces > 0
 
 
 class AuditLogs:

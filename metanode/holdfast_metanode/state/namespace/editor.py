@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.namespace.editor import Editor
 from holdfast_kvstore.namespace.tree import Node, Tree
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog, versions
 from holdfast_metanode.state.namespace.change_log import ChangeLog
 from holdfast_metanode.state.namespace.change_paths import ChangePaths
@@ -13,6 +13,7 @@ from holdfast_metanode.state.namespace.rows import ORPHAN, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.sites.revisions import note_change
 from holdfast_metanode.store.interface import Writer
+from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 
@@ -31,18 +32,20 @@ class VolumeEditor(Editor):
         usage: meta.VolumeUsage,
         slices: Slices,
         now_ms: int,
-        level: int,
+        rules: Rules,
     ) -> None:
         rows = WritableRows(writer, stack_of(writer, volume.layer), slices, volume)
-        super().__init__(Tree(rows, volume), rows, now_ms, level)
+        super().__init__(Tree(rows, volume), rows, now_ms)
+        self.rules = rules
         self.writer = writer
         self.slices = slices
         self.usage = usage
         self.log = ChangeLog(writer, volume, now_ms)
-        self.confines_links = level >= levels.RECOVERY
+        self.confines_links, self.tracks_moves = rules.confines_links, rules.tracks_moves
+        self.tracks_inodes = rules.tracks_inodes
         self.work_per_lookup = 1 + rows.depth // 8
         self._first_position = volume.position
-        has_paths = rows.depth > 1 and level >= levels.MERGES
+        has_paths = rows.depth > 1 and rules.supports_merges
         self._paths = ChangePaths(writer, volume.layer, self.tree, rows) if has_paths else None
 
     def begin_command(self, now_ms: int) -> None:
@@ -57,10 +60,10 @@ class VolumeEditor(Editor):
         super().save()
         # A group of commands may add more changes than a normal trim removes, so trim those too.
         added = self.volume.position - self._first_position
-        is_many = added > _TRIMMED_CHANGES_MAX // 2 and self.level >= levels.RECOVERY
+        is_many = added > _TRIMMED_CHANGES_MAX // 2 and self.rules.trims_long_batches
         self.log.trim(_TRIMMED_CHANGES_MAX + added * is_many)
         if not added and self.rows.has_written:
-            note_change(self.writer, self.volume, self.now_ms, self.level)
+            note_change(self.writer, self.volume, self.now_ms, self.rules)
         catalog.put_volume(self.writer, self.volume)
 
     def check_quotas(self, nbytes: int, files: int) -> None:

@@ -12,8 +12,7 @@ from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import FileExtent
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGED_EXTENTS_MAX
-from holdfast_metanode.state import levels
-from holdfast_metanode.state.levels import has_level
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.extent_pages import (
     END,
     Pages,
@@ -89,7 +88,7 @@ class ExtentTree:
         """Returns the value for `Inode.extents`. Raises InvalidArgument if there are too many."""
         if (count := self.count) <= _ROOT_ITEMS_MAX:
             return layout.pack(self.between(0, END))
-        if not has_level(self._reader, levels.RECOVERY):
+        if not rules_in(self._reader).pages_extents:
             check_extent_count(count, EXTENTS_MAX)
             return layout.pack(self.between(0, END))
         check_extent_count(count, PAGED_EXTENTS_MAX)

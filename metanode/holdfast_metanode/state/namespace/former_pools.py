@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from dataclasses import dataclass
 
 from holdfast_metanode.state import tables
@@ -10,7 +9,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slice_copies import queued_owners
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
-from holdfast_proto.reencoding_pb2 import ReencodeSlices, ReencodingRecord
+from holdfast_proto.reencoding_pb2 import ReencodingRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,29 +19,18 @@ class FormerPool:
     tenant_number: int
     redundancy: str
     record: records.PoolRecord
-    releases: list[ReencodeSlices]
-    """The commands that release the pool, one for each finished re-encoding that still keeps it for
-    0.2.0 clients."""
-
-    @property
-    def is_empty(self) -> bool:
-        return self.record.slices == len(self.releases)
 
 
 def former_pools(reader: Reader) -> list[FormerPool]:
     """Returns the former pools of all tenants."""
     table, changing = tables.REENCODINGS, {tenant for tenant, _ in queued_owners(reader)}
-    releases: dict[tuple[int, str], list[ReencodeSlices]] = defaultdict(list)
+    names: set[tuple[int, str]] = set()
     for key, value in reader.scan(table):
-        tenant_number, owner = int.from_bytes(key[len(table) : -8]), int.from_bytes(key[-8:])
-        record = ReencodingRecord.FromString(value)
-        step = ReencodeSlices(
-            tenant_number=tenant_number, owner=owner, serial=record.serial, releases_pools=True
-        )
-        for name in () if tenant_number in changing else {*record.former, *record.kept}:
-            releases[tenant_number, name] += [step] if name in record.kept else []
-    pools = ((name, catalog.find_pool(reader, *name)) for name in sorted(releases))
-    return [FormerPool(*name, it, releases[name]) for name, it in pools if it and not it.volumes]
+        if (tenant_number := int.from_bytes(key[len(table) : -8])) not in changing:
+            record = ReencodingRecord.FromString(value)
+            names.update((tenant_number, name) for name in (*record.former, *record.kept))
+    pools = ((name, catalog.find_pool(reader, *name)) for name in sorted(names))
+    return [FormerPool(*name, pool) for name, pool in pools if pool and not pool.volumes]
 
 
 def former_spaces(reader: Reader) -> frozenset[int]:

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from itertools import islice
 
 from holdfast_kvstore.namespace.rows import INODE
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.comparison import content_digest
 from holdfast_metanode.state.namespace.layers import (
     child_key,
@@ -143,7 +144,7 @@ def drop_if_hidden(writer: Writer, slices: Slices, row: records.LayerRow) -> int
         return 1
     hidden, searched = is_hidden(writer, row.layer, row.key)
     value = writer.get(key := rows_prefix(record.rows) + row.key) if hidden else None
-    if hidden and not levels.has_level(writer, levels.MERGES):
+    if hidden and not rules_in(writer).supports_merges:
         _drop_row(writer, slices, record, row.key, value)
     elif value and (inode := ns.Inode.FromString(value)).extents:
         slices.exchange(inode.extents, b"")

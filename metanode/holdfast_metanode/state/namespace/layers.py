@@ -11,7 +11,8 @@ from collections.abc import Iterator, Sequence
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_kvstore.namespace.tree import Tree
 from holdfast_kvstore.objects.limits import LAYERS_MAX
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.rows import (
     Indexed,
     ScatteredRows,
@@ -107,7 +108,7 @@ def create_layer(writer: Writer, parent: int = 0, *, is_imported: bool = False) 
     """
     layer = next_id(writer)
     record = records.LayerRecord(parent=parent, rows=layer, references=1)
-    record.has_paths = bool(parent) and not is_imported and levels.has_level(writer, levels.MERGES)
+    record.has_paths = bool(parent) and not is_imported and rules_in(writer).supports_merges
     put_layer(writer, layer, record)
     # Indexes need level 9, and the census row exists only from that level on. Layers from before
     # that level are queued by the census.

@@ -13,9 +13,9 @@ from itertools import islice
 from holdfast_kvstore.errors import NotFound, PermissionDenied
 from holdfast_kvstore.namespace.objects import ObjectTimes
 from holdfast_kvstore.namespace.tree import Tree
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.levels import has_level
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.catalog import settings_of, volume_of_id
 from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
@@ -167,7 +167,7 @@ def _delete(reader: Reader, volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns
     )
     if inode.archived_at_ms:
         operation.version, operation.if_noncurrent = inode.version, True
-    elif has_level(reader, levels.RECOVERY):
+    elif rules_in(reader).tracks_moves:
         # A rollback or a move of the parent directory resets an object's age but keeps its ETag. So
         # check the time too.
         operation.if_mtime_s = inode.mtime_ns // 10**9

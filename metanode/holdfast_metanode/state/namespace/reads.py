@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
 from itertools import islice
 
 from holdfast_kvstore.errors import (
@@ -22,10 +21,8 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGE_MAX, PARTS_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_kvstore.reasons import Reason
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
-from holdfast_metanode.state.levels import has_level
 from holdfast_metanode.state.namespace.addressing import check_not_reset, present_path
 from holdfast_metanode.state.namespace.catalog import (
     is_importing,
@@ -48,13 +45,12 @@ from holdfast_metanode.state.namespace.diff_reads import (
 from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_paged
 from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
-from holdfast_metanode.state.namespace.listing import describe_object, list_page
+from holdfast_metanode.state.namespace.listing import list_page
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.selection import Selection, named
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.namespace.subtree_leases import SubtreeLeaseName, SubtreeLeases, in_use
 from holdfast_metanode.state.namespace.uploads import Uploads
-from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.rights import VolumeRights
 from holdfast_metanode.state.sites.gate import check_served
 from holdfast_metanode.store.interface import Reader
@@ -208,11 +204,6 @@ class Reads:
     def _rights_in_base(self, tree: Tree) -> VolumeRights:
         return self._caller.rights_in(origin_name(clone_of(self._reader, tree.volume)))
 
-    @cached_property
-    def _tracks_moves(self) -> bool:
-        """Whether all members store the times of moves, and the limits of symbolic links."""
-        return has_level(self._reader, levels.RECOVERY)
-
     def _describe(
         self,
         tree: Tree,
@@ -228,12 +219,8 @@ class Reads:
         if not rights.inherits_read(permitted):
             permitted = rights.require(permitted, action, exact=operation.as_object)
         path = encode_literal(permitted)
-        if operation.as_object and self._tracks_moves:
+        if operation.as_object:
             node = Follower(tree, rights).read(operation, entry, with_content)
-        elif operation.as_object:
-            version = operation.version if operation.HasField("version") else None
-            node = find_version(tree, path, version)
-            describe_object(tree, node, entry, with_content=with_content)
         else:
             tree.check_parent(path, operation.parent)
             node = tree.find_guarded(path, operation.inode, operation.by_number)
@@ -279,11 +266,11 @@ class Reads:
         operation.path = self._rights(operation).require(operation.path, Action.LIST)
         encode_literal(operation.path)
         is_versions = operation.kind == ns.ReadOperation.VERSIONS
-        if operation.follow_links and self._tracks_moves and not is_versions:
+        if operation.follow_links and not is_versions:
             Follower(tree, self._rights(operation)).list_page(operation, _limit(operation), result)
         else:
             list_page(tree, operation, _limit(operation), result)
-            if (operation.as_object or is_versions) and self._tracks_moves:
+            if operation.as_object or is_versions:
                 ObjectTimes(tree).set_times(result.entries)
         if operation.inode:
             tree.find_guarded(operation.path.encode(), operation.inode)
@@ -313,8 +300,7 @@ class Reads:
         """Resolves a path. It checks no permission, as it follows only links that the key may
         see."""
         path = encode_literal(operation.path)
-        if self._tracks_moves:
-            path = Follower(tree, self._rights(operation)).route(path, operation.to_write).path
+        path = Follower(tree, self._rights(operation)).route(path, operation.to_write).path
         result.entry.path = path.decode()
 
     def _changes(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:

@@ -141,7 +141,7 @@ def note_use(
         return
     change = find_reencoding(writer, owner.tenant_number, owner.id)
     # Queue the slice without counting it as pending. If the re-encoding waited for each partial
-    # slice, a 0.2.0 client that keeps writing would never let it finish.
+    # slice, a writer that keeps using former pools would never let it finish.
     if change is None or not change.source or (record.is_partial and not change.HasField("cursor")):
         writer.put(key, b"")
         return

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import diverged, records
@@ -22,7 +21,7 @@ def entry_of(
     """Returns the entry of one volume for a site, without its snapshots and purges."""
     tenant = view.tenant_of_number(volume.tenant_number)
     # Below this level, peers would not learn when a suspension ends. So do not report it at all.
-    is_announced = view.cluster().level >= levels.SITE_IDENTITIES and not volume.is_away
+    is_announced = view.rules().has_site_identities and not volume.is_away
     return pb.DirectoryEntry(
         id=records.wire_id(records.local_site(view.reader), volume.id),
         tenant=tenant.name,
@@ -38,7 +37,7 @@ def entry_of(
 def directory_for(view: StateView, peer: pb.PeerRecord) -> pb.Directory:
     """Returns the directory that a peer gets."""
     reader, local = view.reader, records.local_site(view.reader)
-    has_identities = view.cluster().level >= levels.SITE_IDENTITIES
+    has_identities = view.rules().has_site_identities
     directory = pb.Directory(
         version=local.version,
         generation=local.first_generation + recovery_of(reader).generation,

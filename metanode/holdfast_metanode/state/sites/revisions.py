@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import hashlib
 
-from holdfast_metanode.state import levels
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import changed_at_ms, count_changes, next_position
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _NAMED_MAX = 3
 
 
-def note_change(writer: Writer, volume: ns.VolumeRecord, now_ms: int, level: int) -> None:
+def note_change(writer: Writer, volume: ns.VolumeRecord, now_ms: int, rules: Rules) -> None:
     """Counts a change that the change log lacks. The caller stores the volume's record."""
-    if not volume.home or volume.is_away or level < levels.SITE_IDENTITIES:
+    if not volume.home or volume.is_away or not rules.has_site_identities:
         return
     volume.revision += 1
     volume.revised_at_ms = now_ms
@@ -49,16 +50,16 @@ def _replicated_part(volume: ns.VolumeRecord) -> ns.VolumeRecord:
     return state
 
 
-def digest_of(reader: Reader, volume: ns.VolumeRecord, level: int) -> bytes:
+def digest_of(reader: Reader, volume: ns.VolumeRecord) -> bytes:
     """Returns a digest of a volume's state that changes whenever a replica must be updated."""
     state = _replicated_part(volume)
     state.settings.CopyFrom(catalog.settings_of(reader, volume))
     digest = hashlib.blake2b(state.SerializeToString(deterministic=True), digest_size=16)
     for snapshot_id in catalog.snapshot_ids(reader, volume):
         digest.update(snapshot_id.to_bytes(8, "big"))
-    # Below this level, some changes did not raise the revision and were never replicated. Changing
+    # Before this rule, some changes did not raise the revision and were never replicated. Changing
     # the digest forces one more round, which copies them.
-    if level >= levels.SITE_IDENTITIES:
+    if rules_in(reader).has_site_identities:
         digest.update(b"revisions")
     return digest.digest()
 

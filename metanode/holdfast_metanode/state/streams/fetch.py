@@ -3,16 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
 
 from holdfast_kvstore.errors import HoldfastError, to_wire
-from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.namespace.catalog import pool_spaces
-from holdfast_metanode.state.namespace.slice_copies import copies_of, find_reencoding
-from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.streams.log import out_of_range
 from holdfast_metanode.store.interface import Reader
@@ -31,7 +25,7 @@ class FetchPass:
     def __init__(self, reader: Reader, caller: Caller, request: pb.FetchRequest) -> None:
         self._reader = reader
         self._caller = caller
-        self._is_watch, self._knows_fitted = request.is_watch, request.knows_fitted
+        self._is_watch = request.is_watch
         self._bytes_left = max(1, request.max_bytes)
         self._inline_left = _INLINE_BYTES_MAX
         self._segments_left = _SEGMENTS_MAX
@@ -66,38 +60,9 @@ class FetchPass:
             self.is_empty &= item.offset == partition.end_offset
         elif item.offset < partition.end_offset:
             self._read(topic, item, result)
-        if not self._knows_fitted:
-            stored = b"".join([segment.extent for segment in result.segments])
-            if extents.has_fitted(stored):
-                del result.segments[:]
-                extents.refuse_fitted(stored)
         if result.segments:
-            result.spaces.extend(self._spaces_of(topic, result))
+            result.spaces.extend(topic.spaces)
             self.is_empty = False
-
-    def _spaces_of(self, topic: pb.TopicRecord, result: pb.FetchReply.Item) -> Sequence[int]:
-        """Returns one pool's spaces, and cuts `result` at the first segment that it lacks.
-
-        After a change of redundancy, segments may be in different pools, but a 0.2.0 client reads
-        only from the spaces that the reply lists.
-        """
-        reader = self._reader
-        if (change := find_reencoding(reader, topic.tenant_number, topic.id)) is None:
-            return topic.spaces
-        written_to = change.source or topic.redundancy  # Where a 0.2.0 producer writes.
-        pools: set[str] = set()
-        for index, segment in enumerate(result.segments):
-            if not segment.extent:
-                continue
-            record = find_slice(reader, extents.unpack(segment.extent)[0].slice_id)
-            copies = copies_of(record) if record else {}
-            holders = {name for name, is_whole in copies.items() if is_whole} or {written_to}
-            if pools and pools.isdisjoint(holders):
-                del result.segments[index:]
-                break
-            pools = pools & holders or holders
-        pool = topic.redundancy if topic.redundancy in pools else min(pools, default=written_to)
-        return pool_spaces(reader, topic.tenant_number, pool)[:STANDARD_CLASSES]
 
     def _read(
         self, topic: pb.TopicRecord, item: pb.FetchRequest.Item, result: pb.FetchReply.Item

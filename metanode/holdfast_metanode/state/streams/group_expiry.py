@@ -7,7 +7,8 @@ its partitions get no records.
 
 from __future__ import annotations
 
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.streams import functions, memberships, offsets, topics
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import streams_pb2 as pb
@@ -41,7 +42,7 @@ def _examine(reader: Reader, topic: pb.TopicRecord, group: str, now_ms: int) -> 
     """Returns whether a group is abandoned, and how many of its rows had to be read."""
     if memberships.exists(reader, topic.tenant_number, group):
         return False, 0
-    if functions.is_reader(reader, topic, group) and levels.has_level(reader, levels.FUNCTIONS):
+    if functions.is_reader(reader, topic, group) and rules_in(reader).holds_for_functions:
         return False, 0  # Without its offsets, a function would not hold back retention.
     rows, horizon_ms = 0, now_ms - topic.settings.offsets_retention_ms
     for rows, (_, value) in enumerate(reader.scan(offsets.group_key(topic, group)), 1):

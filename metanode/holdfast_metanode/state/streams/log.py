@@ -19,7 +19,7 @@ from holdfast_kvstore.streams.settings import (
     settings_of,
     table_hold_ms,
 )
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import Slices
@@ -109,7 +109,7 @@ class TopicLog:
         partition, topic, now_ms = self.partition(number), self.topic, self._change.now_ms
         assert segment.start_offset == self.next_offset(number), "only a restore leaves a gap"
         is_gap = segment.start_offset > partition.end_offset
-        if is_gap and self._change.cluster().level >= levels.RECOVERY:
+        if is_gap and self._change.rules().notes_restores:
             partition.restore_gaps.extend((partition.end_offset, segment.start_offset))
         partition.end_offset = segment.end_offset
         if topic.settings.timestamp_type == LOG_APPEND_TIME:
@@ -165,7 +165,7 @@ class TopicLog:
         partition.trim_due_ms = 0
         unread: list[int] = []
         work = 0
-        if self._change.hot.level >= levels.FUNCTIONS:
+        if self._change.hot.rules.holds_for_functions:
             unread, work = functions.positions(self._writer, topic, number)
         for done in range(budget):
             first = next(topics.segments(self._writer, topic.id, number, 0), None)

@@ -11,7 +11,7 @@ from holdfast_kvstore.errors import InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import matches
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.subscriptions import subscribed
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.streams import offsets, topics
@@ -81,7 +81,7 @@ def _remove(change: Change, tenant_number: int, group: str) -> int:
     writer = change.writer
     row = writer.get(_key(tenant_number, group.encode())) or b""
     _replace(writer, tenant_number, group.encode(), b"", 0)
-    if change.hot.level < levels.DISK_FAULTS:
+    if not change.hot.rules.charges_groups:
         return 0
     return note_end(writer, tenant_number, group, row[8:], change.now_ms)
 

@@ -13,7 +13,7 @@ from holdfast_kvstore.streams.limits import (
     OFFSET_END,
     check_group_name,
 )
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.store.interface import Reader, Writer
@@ -46,7 +46,7 @@ def commit(
     key, value = tables.u32_key(prefix, partition), offset.SerializeToString()
     growth = _row_bytes(key, value) - _row_bytes(key, writer.get(key))
     is_new_group = growth > 0 and not has_group(writer, topic, group)
-    if change.hot.level < levels.DISK_FAULTS:
+    if not change.hot.rules.charges_groups:
         _check_former_limits(topic, offset, growth, is_new_group)
     elif growth > 0:
         check_growth(is_new_group)

@@ -6,7 +6,7 @@ from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import Summary
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace.layers import next_id
 from holdfast_metanode.state.streams import topics
@@ -59,7 +59,7 @@ def admit(
             f"{batch.partition} of topic {topic.name!r}, and the next one is {expected}",
             reason=Reason.OUT_OF_ORDER_SEQUENCE,
         )
-    if batch.sequence != expected and is_pipelined and change.hot.level >= levels.DISK_FAULTS:
+    if batch.sequence != expected and is_pipelined and change.hot.rules.checks_pipelines:
         raise FailedPrecondition(
             f"partition {batch.partition} of topic {topic.name!r} has no state of producer "
             f"{batch.producer_id}: send its unacknowledged batches again, oldest first",
@@ -100,7 +100,7 @@ def _is_new(change: Change, producer_id: int, topic: pb.TopicRecord) -> bool:
     Its first batch must then have sequence 0.
     """
     horizon_ms = change.now_ms - EXPIRY_MS
-    if change.hot.level < levels.DISK_FAULTS:
+    if not change.hot.rules.checks_pipelines:
         return producer_id >> _COUNTER_BITS >= max(topic.created_at_ms, horizon_ms) // 1000
     # Within one second, compare the counters: topic ids and producer ids use the same one.
     return producer_id > max(_id_at(topic.created_at_ms, topic.id), _id_at(horizon_ms, -1))

@@ -1,4 +1,4 @@
-"""Tracks which nodes hold a moving group's durable blocks, from feature level `HOLDERS` on.
+"""Tracks which nodes hold a moving group's durable blocks.
 
 For a space with N owners the holders are `owners[:N]`, `previous[:N]`, and every node of `previous`
 that is not in `owners`. Readers, writers and repair consult them all. Two rules apply for every N:
@@ -17,13 +17,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
-from holdfast_metanode.state import levels
+from holdfast_metanode.upgrade.rules import RULES
 from holdfast_proto import command_pb2 as records
 
 
 def keeps_holders(cluster_map: ClusterMap) -> bool:
     """Returns whether the moves of this map follow the rules of this module."""
-    return cluster_map.durable and cluster_map.level >= levels.HOLDERS
+    return cluster_map.durable and RULES[cluster_map.level].keeps_holders
 
 
 def promoted(old: list[int], new: list[int]) -> list[int]:

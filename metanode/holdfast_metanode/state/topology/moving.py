@@ -11,7 +11,6 @@ import numpy.typing as npt
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, Node
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_kvstore.policies import LIMITS
-from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.topology.holders import GroupHolders, keeps_holders
 from holdfast_proto import command_pb2 as records
@@ -51,8 +50,7 @@ def settle(change: Change, value: ClusterMap) -> ClusterMap:
             done.append(group)
     previous[done] = HOLE
     change.delete_moves(done)
-    in_order = change.cluster().level >= levels.SHARDS
-    return replace(value, previous=previous if in_order else compacted(previous))
+    return replace(value, previous=previous)
 
 
 def compacted(table: Int32Array) -> Int32Array:
@@ -72,22 +70,16 @@ def move(change: Change, before: ClusterMap, owners: Int32Array) -> ClusterMap:
         return _move_durable(change, before, owners)
     previous = before.previous.copy()
     after_epoch = before.epoch + 1
-    in_order = change.cluster().level >= levels.SHARDS
     changed = np.flatnonzero((owners != before.owners).any(axis=1))
     for group in changed.tolist():
         old, new = before.owners[group].tolist(), owners[group].tolist()
         earlier = change.move(group)
-        gained = _gained_in_order(before, old, new) if in_order else _gained(before, old, new)
+        gained = _gained(before, old, new)
         present = {before.nodes[slot].id for slot in _nodes(new)}
         waiting = [] if earlier is None else list(earlier.pending)
         pending = [*gained, *(i for i in waiting if i in present and i not in gained)]
-        if in_order and gained:
-            row = previous_row(before, group, new, waiting)
-        elif in_order:
-            row = before.previous[group].tolist()
-        else:
-            candidates = [*(old if gained else []), *before.previous[group].tolist()]
-            row = _sources(before, _nodes(candidates), new, pending)
+        kept = before.previous[group].tolist()
+        row = previous_row(before, group, new, waiting) if gained else kept
         previous[group] = HOLE
         if _has_source(before, row, pending):
             previous[group, : len(row)] = row
@@ -124,15 +116,6 @@ def _move_durable(change: Change, before: ClusterMap, owners: Int32Array) -> Clu
     return settle(change, replace(before, epoch=after_epoch, owners=owners, previous=previous))
 
 
-def _gained(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
-    old = _nodes(old)
-    return [
-        before.nodes[slot].id
-        for place, slot in enumerate(_nodes(new))
-        if slot not in old or old.index(slot) > place
-    ]
-
-
 def _nodes(row: list[int]) -> list[int]:
     return [slot for slot in dict.fromkeys(row) if slot != HOLE]
 
@@ -143,21 +126,6 @@ def _has_source(before: ClusterMap, row: list[int], pending: list[int]) -> bool:
     return any(source != node_id for source in sources for node_id in pending)
 
 
-def _sources(
-    before: ClusterMap, candidates: list[int], new: list[int], pending: list[int]
-) -> list[int]:
-    """Returns the nodes that may hold what the pending owners lack, former owners first.
-
-    A pending owner that is the only candidate has nobody to fetch from.
-    """
-    alive = [slot for slot in candidates if before.may_hold(slot)]
-    useful = [
-        slot for slot in alive if any(before.nodes[slot].id != node_id for node_id in pending)
-    ]
-    useful.sort(key=lambda slot: slot in new)  # Current owners go last: readers ask them anyway.
-    return useful[: before.width]
-
-
 def groups_to_move(value: ClusterMap) -> npt.NDArray[np.int64]:
     """Returns, for each node, the number of groups that are moving to or from it."""
     moving = (value.previous != HOLE).any(axis=1)
@@ -166,7 +134,7 @@ def groups_to_move(value: ClusterMap) -> npt.NDArray[np.int64]:
     return np.bincount(rows[is_first], minlength=len(value.nodes))
 
 
-def _gained_in_order(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
+def _gained(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
     """Returns the ids of the owners in `new` that must copy blocks.
 
     Positions from `LIMITS.copies_max` on store only shards. An owner that fills a hole there has
@@ -191,10 +159,9 @@ def previous_row(
     `waiting` has the ids of the owners that are still pending, whose predecessors are listed
     instead. Nodes that left the group earlier take the positions of owners that do not move.
 
-    This applies from feature level `SHARDS` on. Each owner of an erasure-coded block holds a
-    different chunk, so a node that enters a replica set must copy from the one node that it
-    replaces. `previous` keeps the old replica set in order, from which every data node computes its
-    source (`holdfast_datanode.cluster.assignment`).
+    Each owner of an erasure-coded block holds a different chunk, so a node that enters a replica
+    set must copy from the one node that it replaces. `previous` keeps the old replica set in order,
+    from which every data node computes its source (`holdfast_datanode.cluster.assignment`).
     """
     old = before.owners[group].tolist()
     earlier = before.previous[group].tolist()
