@@ -145,8 +145,10 @@ def is_gone(volume, path):
     try:
         with volume.open(path) as file:
             file.read(1)
-    except (holdfast.Corrupt, holdfast.NotFound):  # The spaces go with their last chunks.
+    except (holdfast.Corrupt, holdfast.NotFound):
         return True
+    except holdfast.Unavailable as error:  # The spaces are removed with their last chunks.
+        return "refused to serve" in error.message
     return False
 
 
