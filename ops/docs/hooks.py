@@ -76,22 +76,24 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
 def documented_names() -> dict[str, list[str]]:
     """Returns the names of `holdfast.__all__` by section, without importing the package.
 
-    Those that are added to it with `+=` exist for the gateways, and are left out.
+    Those in the second part of the stub exist for the gateways, and are left out.
     """
-    tree = ast.parse((ROOT / "client" / "holdfast" / "__init__.py").read_text())
-    imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
-    module_of = {it.asname or it.name: node.module or "" for node in imports for it in node.names}
-    (exported,) = (
-        ast.literal_eval(node.value)
-        for node in tree.body
-        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__"
-    )
+    package = ROOT / "client" / "holdfast"
+    module_of = _imported((package / "__init__.pyi").read_text().partition("# isort: split")[0])
+    module_of |= _imported((package / "_shared.py").read_text())
     title_of = {prefix: title for title, prefixes in API_SECTIONS.items() for prefix in prefixes}
     sections: dict[str, list[str]] = {title: [] for title in API_SECTIONS}
-    for name in exported:
-        module = module_of.get(name, "holdfast.")
+    for name, module in sorted(module_of.items()):
         sections[title_of[max(filter(module.startswith, title_of), key=len)]].append(name)
     return sections
+
+
+def _imported(source: str) -> dict[str, str]:
+    """Returns the module of each name that a module of `holdfast` imports."""
+    imports = [node for node in ast.parse(source).body if isinstance(node, ast.ImportFrom)]
+    return {
+        it.name: f"{'holdfast.' * node.level}{node.module}" for node in imports for it in node.names
+    }
 
 
 def _api_page(title: str) -> str:

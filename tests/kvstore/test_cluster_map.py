@@ -5,7 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from holdfast_kvstore import HOLE, ClusterMap, InvalidArgument, Node, NodeState, NotFound
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node, NodeState
+from holdfast_kvstore.errors import InvalidArgument, NotFound
 
 NODES = (
     Node(id=3, incarnation=1, tcp_address="a:1", capacity_bytes=10),

@@ -1,6 +1,6 @@
-"""The package exports every error. tests/repository pins its other names."""
+"""The client exports every error. tests/repository pins its other names."""
 
-import holdfast_kvstore
+import holdfast
 from holdfast_kvstore import errors
 
 
@@ -10,4 +10,4 @@ def test_every_error_is_exported() -> None:
         for name, value in vars(errors).items()
         if isinstance(value, type) and issubclass(value, Exception)
     }
-    assert found <= set(holdfast_kvstore.__all__)
+    assert found <= set(holdfast.__all__)

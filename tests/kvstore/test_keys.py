@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import InvalidArgument
+from holdfast_kvstore.errors import InvalidArgument
 from tests.support.kvstore import keys
 from tests.support.kvstore.golden_file import golden
 

@@ -10,16 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import (
-    HOLE,
-    ClusterMap,
-    Corrupt,
-    Node,
-    NodeState,
-    VersionSkew,
-    decode_map,
-    encode_map,
-)
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.map_codec import decode_map, encode_map
+from holdfast_kvstore.errors import Corrupt, VersionSkew
 from tests.support.kvstore.golden_file import golden
 
 MAP = ClusterMap(

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from holdfast_kvstore import LIMITS, TIMES
+from holdfast_kvstore.policies import LIMITS, TIMES
 
 SOURCE = Path(__file__).parents[2] / "native" / "crates" / "wire" / "src" / "limits.rs"
 

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import InvalidArgument, Redundancy
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.errors import InvalidArgument
 
 
 @pytest.mark.parametrize(

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import (
-    Busy,
-    ConfigInvalid,
-    InvalidArgument,
+from holdfast_kvstore.errors import Busy, ConfigInvalid, InvalidArgument, Unauthenticated
+from holdfast_kvstore.security.secret import (
     ReplayCache,
     Secret,
-    Unauthenticated,
+    body_digest,
     load_secret,
+    naming_origin,
+    sign,
+    verify,
 )
-from holdfast_kvstore.security.secret import body_digest, naming_origin, sign, verify
 
 SECRET = Secret(b"0123456789abcdef")
 METHOD = "/holdfast.Node/Join"

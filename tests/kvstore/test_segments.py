@@ -8,7 +8,8 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import InvalidArgument, Plane, Segments, contiguous
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.segments import Plane, Segments, contiguous
 
 
 @dataclass(frozen=True)

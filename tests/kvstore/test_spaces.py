@@ -7,14 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import (
-    Corrupt,
-    InvalidArgument,
-    Redundancy,
-    SpaceMismatch,
-    SpaceSpec,
-    VersionSkew,
-)
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import SpaceSpec
+from holdfast_kvstore.errors import Corrupt, InvalidArgument, SpaceMismatch, VersionSkew
 from tests.support.kvstore.golden_file import golden
 
 SPACE = SpaceSpec(

@@ -10,7 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from holdfast_kvstore import ClusterMap, Node, NodeState, Redundancy, placement
+from holdfast_kvstore import placement
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.survival import survival_of
 from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 

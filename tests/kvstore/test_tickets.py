@@ -8,10 +8,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_kvstore import InvalidArgument, Ticket, TicketKind, Unauthenticated, VersionSkew
+from holdfast_kvstore.errors import InvalidArgument, Unauthenticated, VersionSkew
 from holdfast_kvstore.security.tickets import (
     TICKET_BYTES,
     Rights,
+    Ticket,
+    TicketKind,
     key_id,
     mint,
     public_key_bytes,

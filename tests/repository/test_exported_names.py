@@ -4,21 +4,18 @@
 pins anew.
 """
 
-import ast
 import importlib
-import inspect
 import json
 import os
 import types
 
 import pytest
 
-from holdfast import errors
 from tests.support.source_files import ROOT
 
 PINS = ROOT / "tests/repository/exported_names.json"
 PACKAGES = (
-    *("holdfast", "holdfast_datanode", "holdfast_kvstore", "holdfast_metanode"),
+    *("holdfast", "holdfast_datanode", "holdfast_metanode"),
     *("holdfast_native", "holdfast_proto"),
 )
 
@@ -49,13 +46,3 @@ def test_exported_names_exist_and_public_names_are_exported(package: str) -> Non
         and getattr(value, "__module__", "").startswith("holdfast")
     }
     assert sorted(public - set(names)) == []
-
-
-@pytest.mark.parametrize("package", ["holdfast", "holdfast.local_cluster", "holdfast_kvstore"])
-def test_type_checkers_see_the_objects_that_are_imported_lazily(package: str) -> None:
-    module = importlib.import_module(package)
-    (branch,) = (it for it in ast.parse(inspect.getsource(module)).body if isinstance(it, ast.If))
-    typed = {name.name: line.module for line in branch.body for name in line.names}
-    assert set(module.__all__) - set(errors.__all__) <= set(typed) <= set(dir(module))
-    for name, source in typed.items():
-        assert getattr(module, name) is getattr(importlib.import_module(source), name)

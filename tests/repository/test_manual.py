@@ -45,7 +45,8 @@ def test_the_api_reference_has_every_exported_name_once_except_those_for_gateway
     sections = documented_names()
     assert all(sections.values())
     documented = [name for names in sections.values() for name in names]
-    for_gateways = holdfast.__all__[holdfast.__all__.index("CopySource") :]
+    stub = (ROOT / "client/holdfast/__init__.pyi").read_text()
+    for_gateways = re.findall(r" as (\w+)", stub.partition("These exist for the gateways")[2])
     assert sorted(documented + for_gateways) == sorted(holdfast.__all__)
     assert {"Entry", "Upload"} <= set(documented)
     assert {"FileStat", "ObjectInfo", "ObjectUploads", "Posix"} <= set(for_gateways)

@@ -6,9 +6,11 @@ from __future__ import annotations
 # lazy export that needs it might first be used that late.
 import concurrent.futures.thread  # noqa: F401
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from importlib import import_module
-from importlib.util import find_spec, resolve_name
+from importlib.util import find_spec
+
+import lazy_loader
 
 from holdfast_kvstore.runtime.fork_gate import ForkGate
 
@@ -18,26 +20,20 @@ _IMPORTS.register()
 
 
 def lazy_exports(
-    package: str, exports: Mapping[str, str]
-) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
-    """Returns the `__getattr__` and `__dir__` of a package. Its modules are attributes too.
+    package: str, file: str
+) -> tuple[Callable[[str], object], Callable[[], list[str]], list[str]]:
+    """Returns the `__getattr__`, `__dir__` and `__all__` for the names in the stub beside `file`.
 
-    Args:
-        package: The package's name.
-        exports: For each module, the names to take from it, separated by spaces.
+    The package's modules are attributes too.
     """
-    sources = {name: module for module, names in exports.items() for name in names.split()}
-    namespace = vars(sys.modules[package])
+    load_export, _, names = lazy_loader.attach_stub(package, file)
 
     @_IMPORTS.inside()
     def load(name: str) -> object:
-        if name in sources:
-            # Like a `from` statement, this also imports a name that is a module.
-            source = __import__(resolve_name(sources[name], package), fromlist=[name])
-            namespace[name] = getattr(source, name)
-            return namespace[name]
+        if name in names:
+            return load_export(name)
         if name.isidentifier() and not name.startswith("__") and find_spec(f"{package}.{name}"):
             return import_module(f"{package}.{name}")
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
-    return load, lambda: sorted({*namespace, *namespace["__all__"]})
+    return load, lambda: sorted({*vars(sys.modules[package]), *names}), names

@@ -5,7 +5,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from holdfast_kvstore import HOLE, InvalidArgument, Node, NodeState, placement
+from holdfast_kvstore import placement
+from holdfast_kvstore.cluster.cluster_map import HOLE, Node, NodeState
+from holdfast_kvstore.errors import InvalidArgument
 from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 from tests.support.kvstore.placement_checks import NO_SHRINKING, check_balance, check_domains
 from tests.support.rounds import rounds

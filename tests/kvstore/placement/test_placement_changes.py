@@ -8,8 +8,8 @@ import pytest
 from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
-from holdfast_kvstore import HOLE, Node, NodeState, placement
-from holdfast_kvstore.cluster.cluster_map import Int32Array
+from holdfast_kvstore import placement
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array, Node, NodeState
 from tests.support.kvstore import keys
 from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 from tests.support.kvstore.least_movement import least_total_movement

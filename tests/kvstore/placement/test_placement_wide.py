@@ -10,8 +10,8 @@ import pytest
 from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
-from holdfast_kvstore import HOLE, Node, NodeState, placement
-from holdfast_kvstore.cluster.cluster_map import Int32Array
+from holdfast_kvstore import placement
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array, Node, NodeState
 from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 from tests.support.kvstore.placement_changes import is_roomy, least_movement, node_like
 from tests.support.kvstore.placement_checks import NO_SHRINKING, check_domains

@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from holdfast_kvstore import Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import Node, NodeState
 
 
 @dataclass(frozen=True)

@@ -11,8 +11,7 @@ import numpy as np
 from scipy.optimize import linprog
 from scipy.sparse import coo_array, vstack
 
-from holdfast_kvstore import Node
-from holdfast_kvstore.cluster.cluster_map import Int32Array
+from holdfast_kvstore.cluster.cluster_map import Int32Array, Node
 from holdfast_kvstore.placement import shares
 
 Row = tuple[int, ...]

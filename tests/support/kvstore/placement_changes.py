@@ -2,7 +2,8 @@
 
 import numpy as np
 
-from holdfast_kvstore import Node, placement
+from holdfast_kvstore import placement
+from holdfast_kvstore.cluster.cluster_map import Node
 from tests.support.kvstore.clusters import Shape, random_nodes
 
 

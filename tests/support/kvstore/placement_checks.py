@@ -3,8 +3,8 @@
 import numpy as np
 from hypothesis import Phase
 
-from holdfast_kvstore import HOLE, Node, placement
-from holdfast_kvstore.cluster.cluster_map import Int32Array
+from holdfast_kvstore import placement
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array, Node
 
 NO_SHRINKING = (Phase.explicit, Phase.reuse, Phase.generate)
 """A smaller cluster fails for other reasons; the arguments shown name the cluster by its seed."""
