@@ -121,7 +121,7 @@ test-fifth: install build/compiler.stamp programs-test  ## a fifth of the long p
 
 # TESTS= options of pytest, as "-k mounts". Some tests take longer than faulthandler's timeout.
 .PHONY: test-kubernetes
-test-kubernetes: install build/release-b771c80f.stamp  ## the chart and the CSI driver under a real kubelet, as root (TESTS=)
+test-kubernetes: install build/release-5eaaf4c0.stamp  ## the chart and the CSI driver under a real kubelet, as root (TESTS=)
 	@[ "$$(id -u)" = 0 ] || { echo "make test-kubernetes needs root, to run containers"; exit 1; }
 	@$(PYTHON) -m ops.programs containerd crun debootstrap etcd fsx helm host-local \
 		kube-apiserver@1.34 kubelet
@@ -138,10 +138,9 @@ programs-test: build/venv.stamp
 programs-full: programs-test
 	@$(PYTHON) -m ops.programs full || echo "the tests that need these programs will fail"
 
-releases := 4c698ed 9e920c5d b771c80f
 .PHONY: released-surface
-released-surface: install  ## record what the releases offered, for the compatibility tests (writes)
-	@$(PYTHON) -m tests.repository.record_releases $(releases)
+released-surface: install build/release-5eaaf4c0.stamp  ## record what the last release offered, for the compatibility tests (writes)
+	@$(PYTHON) -m tests.repository.record_release 5eaaf4c0
 
 .PHONY: test-aarch64
 test-aarch64: build/venv.stamp  ## the data node's Rust tests for 64-bit Arm, under qemu-user

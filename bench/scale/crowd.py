@@ -183,7 +183,7 @@ async def _run_followers(
     headers = {"holdfast-tenant": local.tenant, "holdfast-key": local.key}
     first, named = await Caller.connect(local.address), ns.VolumeRequest(name=volume.name)
     info = ns.VolumeRecord.FromString(await first.call("Namespace/DescribeVolume", named, headers))
-    request = ns.ReadBatch(wait_ms=30_000, knows_fitted=True)
+    request = ns.ReadBatch(wait_ms=30_000)
     request.operations.add(kind=ns.ReadOperation.CHANGES, volume=info.id, position=info.position)
 
     async def follow(caller: Caller) -> None:

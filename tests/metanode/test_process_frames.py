@@ -71,13 +71,13 @@ def record_of(local):
 
 
 def open_file(local):
-    request = ns.ReadBatch(knows_fitted=True)
+    request = ns.ReadBatch()
     request.operations.add(kind=ns.ReadOperation.OPEN, volume=record_of(local).id, path="file")
     return request
 
 
 def next_change(local, wait_ms):
-    found, request = record_of(local), ns.ReadBatch(wait_ms=wait_ms, knows_fitted=True)
+    found, request = record_of(local), ns.ReadBatch(wait_ms=wait_ms)
     request.operations.add(kind=ns.ReadOperation.CHANGES, volume=found.id, position=found.position)
     return request
 

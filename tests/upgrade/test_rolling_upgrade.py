@@ -182,6 +182,10 @@ def test_nodes_of_0_3_0_are_refused_until_everything_is_stopped_and_upgraded(tmp
         for daemon in cluster.daemons:
             daemon.launcher = ()
         cluster.start()
+        put = store.replace("'stars'", "'late'").replace("b'1'", "bytes(100_000)")
+        command = (*cluster.as_release, sys.executable, "-c", put, f"file:{cluster.key_file}")
+        old = subprocess.run([*command, *cluster.members], capture_output=True, timeout=DEADLINE_S)
+        assert old.returncode and b"older than 0.4.0" in old.stderr
         with connect(cluster, token) as client:  # Its star is an ordinary character.
             assert client.volume("stars").get("public/*a") == b"1"
             with pytest.raises(holdfast.PermissionDenied):

@@ -51,7 +51,7 @@ def test_a_number_that_is_used_again_hides_no_other_read(tenant, caller):
     described = caller.call("Namespace/DescribeVolume", ns.VolumeRequest(name="v"))
 
     def read(path):
-        request = ns.ReadBatch(client_id=b"always the same", knows_fitted=True, sequence=1)
+        request = ns.ReadBatch(client_id=b"always the same", sequence=1)
         request.operations.add(kind="OPEN", volume=ns.VolumeRecord.FromString(described).id)
         request.operations[0].path = path
         return caller.read(request).entry.inode.inline
@@ -63,9 +63,7 @@ def test_a_number_that_is_used_again_hides_no_other_read(tenant, caller):
 
 
 def test_a_number_that_is_used_again_hides_no_fetch_from_a_new_topic(tenant, caller):
-    request = FetchRequest(
-        client_id=b"always the same", knows_fitted=True, sequence=1, max_bytes=1 << 20
-    )
+    request = FetchRequest(client_id=b"always the same", sequence=1, max_bytes=1 << 20)
     request.items.add(topic="events", max_bytes=1 << 20)
     for content in (b"a", b"b", b"c"):
         topic = tenant.cluster.topic("events", create=True, partitions=1)

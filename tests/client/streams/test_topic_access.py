@@ -18,9 +18,7 @@ LARGE = bytes(20_000)
 
 
 def slices_of(cluster, name):
-    request = pb.FetchRequest(
-        items=[{"topic": name, "max_bytes": 1 << 20}], max_bytes=1 << 20, knows_fitted=True
-    )
+    request = pb.FetchRequest(items=[{"topic": name, "max_bytes": 1 << 20}], max_bytes=1 << 20)
     (item,) = cluster._namespace().call(methods.FETCH, request).items
     return {each.slice_id for segment in item.segments for each in extents.unpack(segment.extent)}
 

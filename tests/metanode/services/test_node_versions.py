@@ -1,14 +1,9 @@
-"""Nodes and clients that are older than 0.4.0 are refused with a message that says so."""
+"""Nodes that are older than 0.4.0 are refused with a message that says so."""
 
-import grpc
 import pytest
 
 import holdfast
 from holdfast_proto import meta_pb2 as meta
-from holdfast_proto.namespace_pb2 import ReadBatch, WriteBatch
-from holdfast_proto.namespace_pb2_grpc import NamespaceStub
-from holdfast_proto.streams_pb2 import FetchRequest
-from holdfast_proto.streams_pb2_grpc import StreamsStub
 from tests.support.metanode.metadata_client import MetadataClient
 
 
@@ -32,17 +27,3 @@ def test_an_older_node_is_told_to_upgrade(one, service, method, sent, who):
             operator.call(service, method, sent)
         after = operator.status()
         assert (len(after.nodes), len(after.members)) == (len(before.nodes), len(before.members))
-
-
-def test_a_client_of_0_2_0_is_told_to_upgrade(one):
-    address = one.members[0].address
-    with MetadataClient([address], one.secret) as operator:
-        key = operator.create_tenant("older").api_key
-    with grpc.insecure_channel(address) as channel:
-        for method, request in (
-            (NamespaceStub(channel).Read, ReadBatch(operations=[{"kind": "STAT"}])),
-            (NamespaceStub(channel).Write, WriteBatch(operations=[{"shapes": [{"chunks": 1}]}])),
-            (StreamsStub(channel).Fetch, FetchRequest()),
-        ):
-            with pytest.raises(grpc.RpcError, match=r"this client is older than 0\.4\.0"):
-                method(request, 60, (("holdfast-tenant", "older"), ("holdfast-key", key)))

@@ -24,7 +24,6 @@ from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import CLIENT_ADDRESS_HEADER
 from holdfast_kvstore.security.secret import Secret
-from holdfast_kvstore.upgrade import older_release
 from holdfast_metanode.audit.call import CALL, set_client_address
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
@@ -111,8 +110,6 @@ class NamespaceService(NamespaceServicer):
     async def Write(self, request: ns.WriteBatch, context: Any) -> ns.BatchResults:
         check_batch(len(request.operations))
         _, caller = await authenticate_writer(self._member)
-        if any(it.shapes and not it.takes_spaces for it in request.operations):
-            raise older_release("this client")  # It would write to the spaces of a former pool.
         command = write_command(self._member, caller, request)
         result = await self._propose(command, caller, request)
         return write_reply(self._member, caller, request, result)
@@ -146,8 +143,6 @@ class NamespaceService(NamespaceServicer):
     def _run_reads(
         self, request: ns.ReadBatch, view: StateView, caller: Caller
     ) -> tuple[ns.BatchResults, list[AuditRecord], Blockers]:
-        if not (request.knows_fitted or caller.site):  # A site has checked its own clients.
-            raise older_release("this client")
         memo, operations, nbytes = self._member.machine.memo, request.operations, 0
         reply = ns.BatchResults()
         reply.grace_ms, reply.can_wait, left = self._grace_ms, True, len(operations)

@@ -11,7 +11,6 @@ from holdfast_kvstore.errors import InvalidArgument, PermissionDenied
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_kvstore.streams import limits, settings
-from holdfast_kvstore.upgrade import older_release
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned
@@ -173,8 +172,6 @@ class StreamsService(StreamsServicer):
 
     @not_audited
     async def Fetch(self, request: pb.FetchRequest, context: Any) -> pb.FetchReply:
-        if not request.knows_fitted:
-            raise older_release("this client")
         if len(request.items) > limits.FETCH_ITEMS_MAX:
             raise InvalidArgument(f"a fetch can name at most {limits.FETCH_ITEMS_MAX} partitions")
         clock = self._member.clock
