@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.admin import DEADLINE_S
 from holdfast._meta.credentials import BearerCredential
 from holdfast._meta.tls import Tls, pems_of
+from holdfast.errors import InvalidArgument
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_kvstore.version import VERSION
@@ -72,6 +74,10 @@ class GatewayClient:
         """Renews this gateway's lease, and returns the running gateways of its protocol."""
         request = pb.GatewayAnnouncement(version=VERSION)
         request.MergeFrom(announcement)
+        if request.jobs:
+            with suppress(InvalidArgument):  # Too many jobs must not cost the gateway its lease.
+                return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
+            request.ClearField("jobs")
         return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
 
     def claim_table(self) -> streams_pb2.TopicRecord | None:
