@@ -77,10 +77,10 @@ class Migration:
             if view.epoch() == _FIRST_EPOCH:  # All initial members of a new cluster run this build.
                 return LEVEL_MAX
             if not rules_in(view.reader).serves:
-                older = [str(it.id) for it in view.members() if is_too_old(it.level_max)]
+                older = {it.id for it in view.members() if is_too_old(it.level_max)}
                 found = f"the metadata is of feature level {view.cluster().level}"
-                if older:
-                    found += f", and metadata nodes {', '.join(older)} must first run this release"
+                if others := ", ".join(map(str, sorted(older - {self._member.config.member.id}))):
+                    found += f", and metadata nodes {others} must first run this release"
                 self._wait(found, UPGRADE_STEPS)
                 return 0 if older else LEVEL_MIN
             self.has_level.set()
