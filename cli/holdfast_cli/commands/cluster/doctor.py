@@ -82,21 +82,16 @@ def _examine_nodes(folder: Path | None) -> list[Finding]:
 def _ask(connection: ConnectionOptions) -> list[Finding]:
     if not (connection.address and connection.secret):
         return []
+    found: list[Finding] = []
     try:
         with connection.admin() as admin:
-            return [
-                *checks.check_problems(admin),
-                *checks.check_redundancy(admin),
-                *checks.check_weak_data(admin),
-                *checks.check_durable_capacity(admin),
-                *checks.check_connections(admin),
-                *checks.check_accounts(admin.list_tenants()),
-            ]
+            found += checks.check_problems(admin)  # These often explain why the next checks fail.
+            found += checks.check_redundancy(admin)
+            found += checks.check_weak_data(admin)
+            found += checks.check_durable_capacity(admin)
+            found += checks.check_connections(admin)
+            found += checks.check_accounts(admin.list_tenants())
     except HoldfastError as error:
-        return [
-            note(
-                "spaces",
-                f"could not be checked: {error.message}",
-                "see the cluster's findings above",
-            )
-        ]
+        why = f"could not be checked: {error.message}"
+        found.append(note("spaces", why, "see the cluster's findings above"))
+    return found

@@ -171,7 +171,10 @@ def _summary(found: pb.StatusReply) -> list[str]:
         f"{counted(found.tenants, 'tenant')}, {counted(found.spaces, 'space')}; {used} of "
         f"{capacity} used, hit rate {hit_rate_text(found)}",
         f"cluster {found.cluster_id.hex()}, map epoch {found.epoch}, {found.group_count} groups",
+        f"feature level {found.level}",
     ]
+    if found.level < found.level_max:
+        lines[-1] += f": after an upgrade, `holdfast member raise-level` sets {found.level_max}"
     if not found.leader_id:
         lines.append("no leader: a majority of the metadata nodes must be running")
     lines += [f"{problem.found}: {problem.advice}" for problem in found.problems]
