@@ -132,6 +132,7 @@ class MetadataClient:
         end_s, retries, redirected = wait_end_s + deadline_s, 0, False
         last: HoldfastError | None = None
         timeouts: dict[str, int] = {}
+        failures: dict[str, HoldfastError] = {}
         untrusted: set[str] = set()
         while (now_s := monotonic()) < end_s:
             if self._is_closed or (cancelled is not None and cancelled.is_set()):
@@ -153,7 +154,7 @@ class MetadataClient:
             timeouts[address] = timeouts.get(address, 0) + is_timeout
             # Do not let a timeout replace an earlier, more informative error.
             if last is None or not is_timeout:
-                last = failure
+                last = failures[address] = failure
             if is_unknown_issuer(failure.message):
                 untrusted.add(address)
                 if untrusted.issuperset(self.members.all()):
@@ -163,6 +164,10 @@ class MetadataClient:
             if not redirected:
                 self._pause(min(_BACKOFF.pause_s(retries), end_s - monotonic()))
                 retries += 1
+        if last is not None and last.reason is Reason.UNREACHED:
+            # A member that responds says more about the cluster than one that is down.
+            refusals = (it for it in failures.values() if isinstance(it, Unavailable))
+            last = next((it for it in refusals if it.reason is not Reason.UNREACHED), last)
         raise self._gave_up(method, deadline_s, last) from last
 
     def stream(self, method: Method[Reply], request: Message, life_s: float) -> Watch[Reply]:
