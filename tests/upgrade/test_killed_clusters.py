@@ -1,5 +1,6 @@
 """A release's cluster that was killed under load opens whole, on new addresses."""
 
+import os
 import tarfile
 from collections import Counter
 
@@ -10,6 +11,7 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.upgrade import LEVEL_MIN
 from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from tests.support.patience import PATIENT
+from tests.support.processes import run_command
 from tests.upgrade import killed_clusters, mixed_load
 from tests.upgrade.release_cluster import DEADLINE_S, ReleaseCluster
 
@@ -60,10 +62,20 @@ def test_the_migration_waits_for_every_member_and_resumes_after_crashes(cluster)
     wait_for("the problem", lambda: waiting in str(cluster.admin.status().problems), DEADLINE_S)
     key, timeouts = f"file:{cluster.key_file}", holdfast.Timeouts(metadata_s=2)
     with (
-        holdfast.connect(cluster.members[:2], tenant="load", key=key, timeouts=timeouts) as client,
+        holdfast.connect(cluster.members, tenant="load", key=key, timeouts=timeouts) as client,
         pytest.raises(holdfast.HoldfastError, match=f"{waiting}: stop all nodes"),
     ):
         client.volumes()
+    options = (
+        "--address",
+        cluster.members[0],
+        "--secret",
+        f"file:{cluster.folder / 'secret'}",
+        "--deadline",
+        "2",
+    )
+    assert "feature level 8" in run_command(os.environ, *options, "status", status=6)
+    assert "upgrade" in run_command(os.environ, *options, "doctor", status=6)
     late.start()
     wait_for("the level", lambda: cluster.admin.status().level == LEVEL_MIN, DEADLINE_S)
     cluster.kill()

@@ -10,6 +10,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
+import tomli_w
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
@@ -19,15 +20,17 @@ from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from tests.support.client.blocks import check_blocks
 from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents
-from tests.upgrade import kv_load
+from tests.upgrade import kv_load, volume_folders
 from tests.upgrade.release_cluster import (
     BUILD_S,
     DEADLINE_S,
     ROOT,
     Load,
     ReleaseCluster,
+    as_release,
     runs_release,
 )
+from tests.upgrade.test_volume_folders import check_whole, unpack
 from tests.upgrade.volume_use import use_volumes
 
 pytestmark = [pytest.mark.heavy, pytest.mark.process, pytest.mark.timeout(BUILD_S + 1200)]
@@ -190,3 +193,20 @@ def test_nodes_of_0_3_0_are_refused_until_everything_is_stopped_and_upgraded(tmp
             assert client.volume("stars").get("public/*a") == b"1"
             with pytest.raises(holdfast.PermissionDenied):
                 client.volume("stars").get("public/a")
+
+
+def test_a_restore_by_0_3_0_is_finished_after_the_upgrade(tmp_path):
+    folder = unpack(tmp_path, "b771c80f", "plain")
+    config = folder / "restoring.toml"
+    member = {"id": 1, "data": "meta-1/state", "listen": "127.0.0.1:7300"}
+    cluster = {
+        "secret": "file:cluster.secret",
+        "initial_members": [{"id": 1, "address": member["listen"]}],
+    }
+    config.write_text(tomli_w.dumps({"member": member, "cluster": cluster}))
+    restore = ("backup", "restore", folder / "backup.hfb", "--config", config, "--force")
+    command = (*as_release("b771c80f"), sys.executable, "-m", "holdfast", *restore)
+    subprocess.run(command, check=True, timeout=DEADLINE_S)
+    with holdfast.LocalCluster(volume_folders.layout("plain"), folder) as local:
+        local.admin.backups.keep_restored_keys()
+        check_whole(local)

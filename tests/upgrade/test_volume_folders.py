@@ -8,6 +8,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.directory import ClusterDirectory
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from tests.support.fuse.mounts import Mount, watchdog
 from tests.support.metanode.backups import restore, run
 from tests.support.patience import PATIENT
@@ -83,6 +84,7 @@ def test_a_data_folder_opens_whole_also_on_reinstalled_hosts(tmp_path, commit, f
     with holdfast.LocalCluster(stored.layout(form), folder) as local:
         check_whole(local)
         assert len(local.admin.list_nodes().nodes) == 4
+        assert local.admin.status().level == LEVEL_MAX
 
 
 @pytest.mark.full

@@ -46,6 +46,7 @@ from holdfast.local_cluster.security import create_credentials
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.security.secret import load_api_key, load_secret
 from holdfast_kvstore.settings.config_file import expand_home
+from holdfast_metanode.upgrade.rules import is_own_level
 from holdfast_proto import meta_pb2 as pb
 
 _running: weakref.WeakSet[LocalCluster] = weakref.WeakSet()
@@ -223,6 +224,8 @@ class LocalCluster:
             new = self._start_members(say)
             self._make_tenant(say)
             self._start_data_nodes(say, new)
+            if not new:
+                self._raise_level()
             self._start_gateways(say)
         except BaseException:
             self.stop()
@@ -260,9 +263,6 @@ class LocalCluster:
             daemon.load()
         with self._interruptible():
             wait_for_start("election of a metadata leader", self._has_leader, lambda: self.members)
-            found = self.admin.status()
-            if found.level < found.level_max:  # An older release created this cluster.
-                self.admin.raise_level(found.level_max)
         return new
 
     def _daemon(self, name: str, module: str, config: Path) -> DaemonProcess:
@@ -304,6 +304,18 @@ class LocalCluster:
             node_ids = {node.id for node in self.admin.list_nodes().nodes}
             for daemon in self.data_nodes:
                 reset_if_removed(daemon.config_path.parent, node_ids)
+
+    def _raise_level(self) -> None:
+        """Gives a folder of an earlier release the feature level of this one."""
+
+        def are_registered() -> bool:
+            return (found := self._status()) is not None and is_own_level(found.level_max)
+
+        with self._interruptible():
+            wait_for_start("registration of the members", are_registered, lambda: self.members)
+            found = self.admin.status()
+            if found.level < found.level_max:
+                self.admin.raise_level(found.level_max)
 
     def _start_gateways(self, say: Callable[[str], None]) -> None:
         for name, daemon in self.gateways.items():

@@ -63,7 +63,7 @@ class Reconciler:
         if not bootstrapped:
             await self._bootstrap()
             return
-        if recovery.awaits_nodes:
+        if serves and recovery.awaits_nodes:
             await self._resume(recovery.map_epoch)
             return
         self._member.reports.clear()

@@ -126,7 +126,8 @@ class Proposer:
         if self._running_as_of != changes:
             with self._machine.view() as view:
                 view.cluster()
-                check_resumed(view.reader)
+                if view.rules().serves:  # Data nodes can report only after the migration.
+                    check_resumed(view.reader)
             self._running_as_of = changes
 
     async def _check_level(self, command: records.Command) -> None:

@@ -21,6 +21,7 @@ _RETRY_S = 0.25
 _FIRST_EPOCH = 1
 """The epoch of a map that has not changed since the cluster was bootstrapped."""
 _CHECK = "upgrade"
+_ADVICE = f"{UPGRADE_STEPS}; drop one that is lost for good with `holdfast member remove`"
 
 
 class Migration:
@@ -81,7 +82,7 @@ class Migration:
                 found = f"the metadata is of feature level {view.cluster().level}"
                 if others := ", ".join(map(str, sorted(older - {self._member.config.member.id}))):
                     found += f", and metadata nodes {others} must first run this release"
-                self._wait(found, UPGRADE_STEPS)
+                self._wait(found, _ADVICE if others else "wait for the other metadata nodes")
                 return 0 if older else LEVEL_MIN
             self.has_level.set()
             if not census.is_complete(view.reader):
