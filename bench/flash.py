@@ -2,7 +2,7 @@
 
 Limits are taken from a twin of the node's own flash file, in places that were last written
 when ours were: the host of a virtual disk may have the newest in its memory, and be three times as
-fast there. Plain reads and writes are examples in bench/native. The wire is measured anew
+fast there. Plain reads and writes are examples in bench/native. The wire is measured again
 beside each of them: it takes processor time, which other work takes away, too.
 """
 

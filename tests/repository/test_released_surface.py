@@ -1,7 +1,7 @@
 """What the manual of the last release shows is still offered, unless the changelog names its loss.
 
 `released_surface.json` lists it in the notation of `surface.py`. Never edit that file: at a
-release, `make released-surface` writes it anew. Additions need no change here.
+release, `make released-surface` writes it again. Additions need no change here.
 """
 
 from __future__ import annotations

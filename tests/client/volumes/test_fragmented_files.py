@@ -185,7 +185,7 @@ def test_a_part_shares_a_range_unless_the_upload_could_not_be_completed(
     in_process.check_references()
 
 
-def test_a_site_of_level_8_gets_whole_layouts_or_a_refusal(in_process, data, monkeypatch):
+def test_a_site_gets_a_layout_instead_of_its_pages(in_process, data):
     def sent():
         with in_process.rig.store.read() as reader:
             layer = catalog.find_volume(reader, in_process.principal.tenant_number, "data").layer
@@ -194,9 +194,6 @@ def test_a_site_of_level_8_gets_whole_layouts_or_a_refusal(in_process, data, mon
 
     scatter(data, "image", 300)
     assert sent() == [b"", extents.pack(layout_of(in_process, "image"))]
-    monkeypatch.setattr(differences, "EXTENTS_MAX", 299)
-    with pytest.raises(holdfast.FailedPrecondition, match="upgrade that site"):
-        sent()
 
 
 def change(generator, volume, path, content):

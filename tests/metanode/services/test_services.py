@@ -276,13 +276,11 @@ def test_durable_spaces_are_for_those_who_keep_to_their_quorum(
                 == [(meta.NODE_STATE_UP, True)] * 2
             ),
         )
-        opened = tenant.open_space("d", 4096, knows_durable=True, **durable)
+        opened = tenant.open_space("d", 4096, **durable)
         assert (opened.space.storage_class, opened.space.write_quorum) == ("durable", 2)
         value = decode_map(tenant.call("Tenancy", "GetMap", meta.MapRequest()).map)
         keys = {key_id(key): key for key in value.ticket_keys}
         assert verify(keys, opened.ticket.bytes, int(time.time()), value.cluster_id).durable
-        with pytest.raises(FailedPrecondition, match="too old to wait for the write quorum"):
-            tenant.open_space("d", 4096, create=False)
         with pytest.raises(FailedPrecondition, match=r"need 2 data nodes .* 1 are left"):
             operator.call("Admin", "DrainNode", meta.NodeRequest(node=nodes[0].id))
         tenant.delete_space("d")

@@ -201,7 +201,6 @@ def _rows(reader: Reader, volume: ns.VolumeRecord, site: str, query: pb.RowQuery
         export.base_layer,
         running.record.layer,
         query.after,
-        query.takes_parts,
         query.bytes_max,
     )
 

@@ -8,7 +8,6 @@ from typing import Any
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import (
-    FailedPrecondition,
     InvalidArgument,
     NotFound,
     PermissionDenied,
@@ -138,11 +137,6 @@ class TenancyService(TenancyServicer):
             storage_class=request.storage_class or None,
             write_quorum=request.write_quorum or None,
         )
-        if spec.is_durable and not request.knows_durable:
-            raise FailedPrecondition(
-                f"space {spec.name!r} is durable, and this client is too old to wait for the write "
-                "quorum: upgrade it"
-            )
         # A mere open is not audited. If the space was created, its command has the audit record.
         CALL.get().act = None
         if request.create:

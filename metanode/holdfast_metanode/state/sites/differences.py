@@ -6,13 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, takewhile
 
 from holdfast_kvstore.cluster.sites import PAGE_BYTES_MAX
-from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.namespace.tree import INODE_KEY_BYTES
 from holdfast_kvstore.objects import extents as layout
-from holdfast_kvstore.objects.limits import EXTENTS_MAX
 from holdfast_metanode.state.namespace.extent_pages import is_paged, leaves
-from holdfast_metanode.state.namespace.extent_tree import count_extents
 from holdfast_metanode.state.namespace.layers import stack_of, unshared_layers
 from holdfast_metanode.state.namespace.rows import CHANGE, Rows, extents_in
 from holdfast_metanode.store.interface import Reader
@@ -24,7 +21,7 @@ _PART_LEAVES = 256
 
 
 def changed_rows(
-    reader: Reader, base: int, layer: int, after: bytes, in_parts: bool = False, bytes_max: int = 0
+    reader: Reader, base: int, layer: int, after: bytes, bytes_max: int = 0
 ) -> pb.RowPage:
     """Returns rows that turn the content of the frozen layer `base` into that of `layer`.
 
@@ -33,10 +30,10 @@ def changed_rows(
     """
     content = Rows(reader, stack_of(reader, layer))
     keys = changed_keys(reader, [base, layer], after)
-    rows = (row for key in keys for row in _sent(content, key, in_parts))
-    if in_parts and after[:1] == INODE:
+    rows = (row for key in keys for row in _sent(content, key))
+    if after[:1] == INODE:
         key, offset = after[:INODE_KEY_BYTES], int.from_bytes(after[INODE_KEY_BYTES:], "big")
-        return _page(chain(islice(_sent(content, key, True, offset), 1, None), rows), bytes_max)
+        return _page(chain(islice(_sent(content, key, offset), 1, None), rows), bytes_max)
     return _page(rows, bytes_max)
 
 
@@ -46,7 +43,7 @@ def changed_keys(reader: Reader, tops: Sequence[int], after: bytes) -> Iterator[
         yield from (key for key, _ in Rows(reader, unshared).scan(b"", after + b"\0"))
 
 
-def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[tuple[bytes, bytes]]:
+def _sent(rows: Rows, key: bytes, offset: int = 0) -> Iterator[tuple[bytes, bytes]]:
     """Yields a row as it is sent. An inode includes its extents, since pages are not replicated.
 
     A large inode is sent in parts. The first begins at `offset`, and the key of each further part
@@ -56,14 +53,9 @@ def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[t
     if not is_paged(root := extents_in(key, value)):
         yield key, value
         return
-    if not in_parts and (count := count_extents(root)) > EXTENTS_MAX:
-        raise FailedPrecondition(
-            f"a file consists of {count} separately written ranges, and the replica's site takes "
-            f"only {EXTENTS_MAX}: upgrade that site, or put the file as a whole"
-        )
     inode, pending = ns.Inode.FromString(value), leaves(rows.reader, root, offset)
     inode.replaced_bytes = 0
-    inode.extents = b"".join(islice(pending, _PART_LEAVES if in_parts else None))
+    inode.extents = b"".join(islice(pending, _PART_LEAVES))
     yield key, inode.SerializeToString(deterministic=True)
     while part := b"".join(islice(pending, _PART_LEAVES)):
         start = layout.unpack(part[: layout.RECORD_BYTES])[0].offset
