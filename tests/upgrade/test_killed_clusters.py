@@ -42,7 +42,8 @@ def check_whole(cluster):
     assert not cluster.admin.audit.verify().problems
 
 
-@pytest.mark.parametrize("commit", killed_clusters.COMMITS)
+@pytest.mark.variations
+@pytest.mark.parametrize("commit", killed_clusters.COMMITS[::-1])
 def test_all_that_was_acknowledged_is_there(cluster, commit):
     cluster.start()
     check_whole(cluster)
