@@ -5,15 +5,22 @@ from __future__ import annotations
 import os
 import sys
 
+_ISOLATED = "HOLDFAST_BENCH_ISOLATED"
+
+
+def is_isolated() -> bool:
+    """Returns whether this program runs in the namespaces of `enter_private_namespaces`."""
+    return bool(os.environ.get(_ISOLATED))
+
 
 def enter_private_namespaces() -> None:
     """Restarts this program with a network that has only loopback, and mounts that end with it.
 
     Mooncake and InfiniStore listen on every interface, without authentication.
     """
-    if os.environ.get("HOLDFAST_BENCH_ISOLATED"):
+    if is_isolated():
         return
-    os.environ["HOLDFAST_BENCH_ISOLATED"] = "1"
+    os.environ[_ISOLATED] = "1"
     user = [] if os.geteuid() == 0 else ["--map-root-user"]
     script = 'PATH="$PATH:/usr/sbin:/sbin" ip link set lo up && exec "$@"'
     unshare = ["unshare", "--net", "--mount", *user]

@@ -144,9 +144,11 @@ def serving_cluster(
     logs: Path | None = None,
     rails: Sequence[str] = (),
     flash_mib: int = 0,
+    data_nodes: int = DATA_NODES,
+    arena_mib: int = ARENA_MIB,
     **rdma: object,
 ) -> Iterator[RigCluster]:
-    """One metadata member and two data nodes on `address`; their logs are copied to `logs`.
+    """One metadata member and some data nodes on `address`; their logs are copied to `logs`.
 
     rails: further addresses of this machine, on which the data nodes serve as well. rdma: their
     settings of that section. flash_mib: the size of each data node's flash file; 0 for none.
@@ -155,9 +157,11 @@ def serving_cluster(
         files = Path(folder)
         (files / "secret").write_text(secrets.token_hex(32))
         write_certificate(address, files / "tls.pem", files / "tls.key")
-        member_port, *ports = free_ports(1 + DATA_NODES)
+        member_port, *ports = free_ports(1 + data_nodes)
         member_address = f"{address}:{member_port}"
-        member = _daemon(files, "meta-1", "holdfast_metanode", _member(files, member_address))
+        settings = _member(files, member_address, data_nodes)
+        member = _daemon(files, "meta-1", "holdfast_metanode", settings)
+        names = [f"data-{number}" for number in range(1, data_nodes + 1)]
         nodes = tuple(
             _daemon(
                 files,
@@ -165,10 +169,12 @@ def serving_cluster(
                 "holdfast_datanode",
                 {
                     **_data_node(files, name, member_address, port, rails, rdma),
+                    "arena_mib": arena_mib,
+                    "serving": {"pin_mib_max": arena_mib},
                     "flash": _flash(files / f"{name}.flash", flash_mib),
                 },
             )
-            for name, port in zip(PAIRS_MAX, ports, strict=True)
+            for name, port in zip(names, ports, strict=True)
         )
         admin = AdminClient(
             [member_address],
@@ -213,14 +219,14 @@ def _start(
     return cluster
 
 
-def _member(files: Path, address: str) -> Mapping[str, object]:
+def _member(files: Path, address: str, data_nodes: int) -> Mapping[str, object]:
     founders = [{"id": 1, "address": address}]
     return {
         "member": {"id": 1, "data": str(files / "meta-1"), "listen": address},
         "cluster": {
             "secret": f"file:{files / 'secret'}",
             "initial_members": founders,
-            "planned_nodes": DATA_NODES,
+            "planned_nodes": data_nodes,
         },
         "raft": {"command_deadline_ms": 60_000},
         "nodes": {"down_after_ms": 60_000, "out_after_ms": 1_800_000},
@@ -247,11 +253,9 @@ def _data_node(
         "unix_path": str(files / f"{name}.socket"),
         "insecure_network": True,
         "host": name,
-        "arena_mib": ARENA_MIB,
         "metadata_deadline_ms": 60_000,
         "join_deadline_s": int(START_LIMIT_S),
-        "rdma": {"pairs_max": PAIRS_MAX[name], **rdma},
-        "serving": {"pin_mib_max": ARENA_MIB},
+        "rdma": {"pairs_max": PAIRS_MAX.get(name, max(PAIRS_MAX.values())), **rdma},
         "metrics": {"listen": f"{address}:0"},
     }
 
