@@ -103,6 +103,7 @@ class Request:
     kv_transfer_params: Any = None
     session_id: str | None = None
     kv_hints: Any = None
+    max_tokens: int = 16
     table: list[list[int]] = field(default_factory=list)
 
     @property

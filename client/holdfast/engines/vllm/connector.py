@@ -20,6 +20,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     SupportsHMA,
 )
 from vllm.platforms import current_platform
+from vllm.v1.core.kv_cache_utils import generate_block_hash_extra_keys
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
@@ -135,15 +136,24 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     def _start_scheduler(self, layout: Layout, connection: Connection) -> None:
         config = self._vllm_config
+        hashing = Hashing(
+            layout.hash_tokens,
+            layout.lookahead_tokens,
+            misnames_media(config),
+            layout.has_tails,
+            lambda request, begin, end: generate_block_hash_extra_keys(request, begin, end, 0)[0],
+        )
         self._scheduler = SchedulerSide(
             self._settings,
             connection,
             layout.groups,
             layout.align,
-            Hashing(layout.hash_tokens, layout.lookahead_tokens, misnames_media(config)),
+            hashing,
             config.parallel_config.world_size,
             reuses_blocks=config.cache_config.enable_prefix_caching or takes_media(config),
             speculates=config.speculative_config is not None,
+            # In a MultiConnector, the parameters of a handover are meant for another connector.
+            role=None if self._nested else self._kv_transfer_config.kv_role,
         )
         if getattr(config.kv_events_config, "enable_kv_cache_events", False):
             self._events = Events(self._scheduler.spaces, layout, self._counters)
@@ -158,7 +168,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     @property
     def requires_kv_delivery(self) -> bool:
-        """False, because a dropped save only causes a later miss."""
+        """False, because a save holds its blocks even if their request is preempted."""
         return False
 
     @property
@@ -215,6 +225,9 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         if self._scheduler is None:
             return
         self._scheduler.bind(gpu_block_pool)
+        if self._vllm_config.cache_config.enable_prefix_caching:
+            adopt = partial(patches.adopt_cached_blocks, self._kv_cache_manager)
+            self._scheduler.shared_loads.adopt = adopt
         # An engine that zeroes freed blocks could do so before the workers have cancelled their
         # saves. So in such an engine, a reset does not release the blocks that are being saved.
         zeroes = self._kv_cache_config.needs_kv_cache_zeroing
@@ -302,9 +315,9 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         self, request: Any, block_ids: tuple[list[int], ...]
     ) -> tuple[bool, dict[str, Any] | None]:
         """Lets the engine free the blocks. Those being saved have their own reference."""
-        if self._scheduler is not None:
-            self._scheduler.finished(request, block_ids)
-        return False, None
+        if self._scheduler is None:
+            return False, None
+        return False, self._scheduler.finished(request, block_ids)
 
     def request_finished(
         self, request: Any, block_ids: list[int]

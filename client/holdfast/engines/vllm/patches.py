@@ -7,10 +7,11 @@ and logs why. vLLM's modules are imported late, because each process needs only 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from copy import copy, deepcopy
 from functools import cache, wraps
 from importlib.util import find_spec
+from itertools import takewhile
 from typing import Any
 from weakref import WeakKeyDictionary, WeakMethod, WeakSet
 
@@ -257,6 +258,44 @@ def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:
     manager.remove_all_adapters = observed_unload_all
     models._create_merged_loras_inplace = pack_once
     return pins
+
+
+# ---------------------------------------------------------------- changes of a request
+
+
+def can_shorten(request: Any) -> bool:
+    """Whether `shorten_prompt` can drop the last token of the request's prompt."""
+    ends = (it.mm_position.offset + it.mm_position.length for it in request.mm_features or ())
+    has_tokens = request.prompt_token_ids is not None and request.prompt_embeds is None
+    return has_tokens and max(ends, default=0) < request.num_prompt_tokens
+
+
+def shorten_prompt(request: Any, tokens: int, hash_tokens: int) -> None:
+    """Keeps only the first `tokens` tokens of a new request's prompt. vLLM's own connectors do the
+    same for a prefill with recurrent states, whose output the proxy discards."""
+    prompt = request.prompt_token_ids
+    request.prompt_token_ids = type(prompt)(prompt[:tokens])  # The caller may own the list.
+    del request._all_token_ids[tokens:], request.block_hashes[tokens // hash_tokens :]
+    request.num_prompt_tokens = tokens
+
+
+def adopt_cached_blocks(
+    cache: Any, request_id: str, group: int, first: int, hashes: Sequence[bytes]
+) -> int:
+    """Replaces the blocks that a KVCacheManager has just allocated for an asynchronous load with
+    those in its prefix cache, as far as it has them. Returns how many it has replaced.
+
+    `hashes` belong to the blocks of a group with full attention, from the position `first` on.
+    """
+    pool, manager = cache.block_pool, cache.coordinator.single_type_managers[group]
+    found = takewhile(bool, (pool.get_cached_block(it, [group]) for it in hashes))
+    if cached := [blocks[0] for blocks in found]:
+        table, end = manager.req_to_blocks[request_id], first + len(cached)
+        pool.touch(cached)
+        pool.free_blocks(table[first:end])
+        table[first:end] = cached
+        manager.num_cached_block[request_id] = end
+    return len(cached)
 
 
 # ---------------------------------------------------------------- the names of media

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from holdfast.engines._core.hints import RETAIN_S_MAX
-from holdfast.engines._core.settings import CheckpointSettings, RetainSeconds
+from holdfast.engines._core.settings import CheckpointSettings, Milliseconds, RetainSeconds
 from holdfast_kvstore.cluster.redundancy import AUTO, AUTO_MIRROR
 
 
@@ -29,6 +29,10 @@ class VllmSettings(CheckpointSettings):
     """
     retain_s_max: RetainSeconds = RETAIN_S_MAX
     """The longest retention that a request gets, in seconds; 0 retains nothing."""
+    handover_wait_ms: Milliseconds = 5_000
+    """How long a decoder waits for a prefill's blocks before it computes the missing ones."""
+    handover_retain_s: RetainSeconds = 60
+    """Seconds for which a prefill's blocks stay in the nodes' memory if no decoder loads them."""
     store_tp_size: Annotated[int, Field(ge=1, le=1024)] | None = None
     """The tensor-parallel size whose layout is used for stored blocks, so that this engine shares
     them with engines of that size. It must be a multiple of this engine's size, which is the

@@ -22,10 +22,12 @@ class Blocks:
     """The engine's block id for each key."""
     first_position: int
     """The position of the first block in its prefix."""
+    is_tail: bool = False
+    """Whether the blocks belong to a prefix that ends inside of a block."""
 
     def part(self, begin: int, end: int) -> Blocks:
         keys, ids = self.keys[begin:end], self.ids[begin:end]
-        return Blocks(self.group, keys, ids, self.first_position + begin)
+        return Blocks(self.group, keys, ids, self.first_position + begin, self.is_tail)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,8 @@ class Step:
     cancelled: tuple[int, ...] = ()
     """The numbers of earlier saves that workers must cancel before this step touches any block,
     because their blocks may no longer be held."""
+    cleared: tuple[tuple[int, int], ...] = ()
+    """The group and id of each block that workers must zero before this step's forward pass."""
 
 
 @dataclass(slots=True)

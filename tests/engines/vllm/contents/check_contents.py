@@ -186,4 +186,4 @@ def test_local_hits_that_end_inside_a_block(serve):
         for lengths in ((70, 45, 107), (29, 107), (70, 107))
     ]
     loaded = serve(Model((Group(), Group("state"))), *deployments, edit=finer_hashes)
-    assert loaded[1][1] == loaded[2][1] == 96
+    assert loaded[1][1] == loaded[2][1] == 104

@@ -76,7 +76,7 @@ def engine_config(model, deployment, settings):
         ),
         kv_transfer_config=vllm_config.KVTransferConfig(
             kv_connector="HoldfastConnector", kv_connector_module_path="holdfast.engines.vllm",
-            kv_role="kv_both",
+            kv_role=deployment.role,
             kv_connector_extra_config={"load_policy": "always", **settings, **deployment.settings},
         ),
         speculative_config=speculative_config("mtp") if drafts else None,

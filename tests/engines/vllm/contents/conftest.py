@@ -1,6 +1,7 @@
 """Serves deployments against the shared cluster, each scenario in spaces of its own."""
 
 import uuid
+from contextlib import ExitStack
 
 import pytest
 
@@ -8,7 +9,28 @@ import holdfast
 
 
 @pytest.fixture(scope="session")
-def serve(engine_cluster, reach):
+def client(engine_cluster):
+    cluster = engine_cluster
+    with holdfast.connect(cluster.address, tenant=cluster.tenant, key=cluster.key) as client:
+        yield client
+
+
+@pytest.fixture
+def engine(client, reach):
+    """A function that builds an engine of the test's own model, which runs until the test ends."""
+    from tests.engines.vllm.contents.engine import Engine
+
+    settings = {**reach, "weights_id": uuid.uuid4().hex, "handover_wait_ms": 60_000}
+    with ExitStack() as running:
+        yield lambda model, deployment, **named: running.enter_context(
+            Engine(model, deployment, settings, **named)
+        )
+    for name in client.spaces():
+        client.delete_space(name)
+
+
+@pytest.fixture(scope="session")
+def serve(client, reach):
     """A function that serves deployments in turn. It returns the tokens that each one loaded."""
     from tests.engines.vllm.contents.engine import Engine
 
@@ -23,6 +45,4 @@ def serve(engine_cluster, reach):
             for name in client.spaces():
                 client.delete_space(name)
 
-    cluster = engine_cluster
-    with holdfast.connect(cluster.address, tenant=cluster.tenant, key=cluster.key) as client:
-        yield serve
+    return serve

@@ -26,7 +26,7 @@ from holdfast.engines.vllm.worker import worker_setup
 from holdfast.engines.vllm.worker.shards import Rank
 from tests.engines.vllm.contents.configs import Partial, cache_config, engine_config, for_scheduler
 from tests.engines.vllm.contents.model import IMAGE_TOKENS, WRONG, RankCaches, Truth, Work
-from tests.engines.vllm.contents.scenario import DRAFT_TOKENS
+from tests.engines.vllm.contents.scenario import DRAFT_TOKENS, PREFILL
 
 END_S = 120.0
 _TAKES_INDEX = "req_id_to_index" in inspect.signature(ModelRunnerOutput).parameters
@@ -62,6 +62,8 @@ class Engine:
         self._passes = 0
         self._held = [[] for _ in self.workers]
         """Of each worker, the results that no output has taken, with the steps that they are of."""
+        self.responses = {}
+        """The `kv_transfer_params` of each finished request's response."""
         self.wrong = []
         """What forward passes found wrong. vLLM may have discarded their results."""
 
@@ -80,7 +82,12 @@ class Engine:
     def preemptions(self):
         return sum(it.request.num_preemptions for it in self._served.values())
 
-    def serve(self):
+    @property
+    def computed(self):
+        """For each request, the tokens of its prompt that forward passes have computed."""
+        return [self._served[name].computed for name in sorted(self._served)]
+
+    def serve(self, after_step=lambda: None):
         """Serves the prompts and checks every output. Returns the tokens that each one loaded."""
         waiting = deque(sorted(enumerate(self._deployment.prompts), key=lambda it: it[1].arrives))
         pending, until = deque(), time.monotonic() + END_S
@@ -98,10 +105,14 @@ class Engine:
             if len(pending) > self._deployment.overlaps_steps or not busy:
                 self._deliver(*pending.popleft())
                 self._abort_due()
+                after_step()
         for each in self._served.values():
             outputs = list(each.request.output_token_ids)
             count = each.prompt.outputs if each.prompt.aborted is None else len(outputs)
-            assert outputs == each.truth.tokens[each.prompt.length :][:count], self.wrong
+            # Only a prefill with recurrent states may leave out its prompt's last token.
+            length = each.request.num_prompt_tokens
+            assert length == each.prompt.length or each.prompt.parameters == PREFILL
+            assert outputs == each.truth.tokens[length:][:count], self.wrong
         return [self._served[name].loaded for name in sorted(self._served)]
 
     def _blocks(self):
@@ -138,15 +149,16 @@ class Engine:
         lookahead = (self._model.lookahead,) if self._model.lookahead else ()
         kv_cache_utils.init_none_hash(sha256)
         hasher = kv_cache_utils.get_request_block_hasher(self._hash_tokens, sha256, *lookahead)
+        parameters = {"kv_transfer_params": prompt.parameters}
         request = Request(
             f"request-{number}", truth.tokens[: prompt.length],
-            SamplingParams(max_tokens=prompt.outputs), None,
+            SamplingParams(max_tokens=prompt.outputs, extra_args=parameters), None,
             mm_features=[self._image(*prompt.image)] if prompt.image else None,
-            block_hasher=hasher,
+            block_hasher=hasher, cache_salt=prompt.salt,
         )  # fmt: skip
         self._served[request.request_id] = SimpleNamespace(
             prompt=prompt, truth=truth, request=request, known=0, preemptions=-1, steps=0, loaded=0,
-            has_drafted=False,
+            has_drafted=False, computed=0,
         )  # fmt: skip
         self.scheduler.add_request(request)
 
@@ -221,7 +233,9 @@ class Engine:
                     kv_connector_output=results,
                 )
             )
-        self.scheduler.update_from_output(scheduled, self._aggregator.aggregate(outputs))
+        results = self.scheduler.update_from_output(scheduled, self._aggregator.aggregate(outputs))
+        for output in (it for each in results.values() for it in each.outputs if it.finished):
+            self.responses[output.request_id] = output.kv_transfer_params
 
     def _forward(self, works):
         """Returns the sampled tokens by request. As in a real layer, all KV is written first."""
@@ -254,6 +268,7 @@ class Engine:
         # The scheduler counts the drafts of a step in flight as accepted.
         start = min(each.request.num_computed_tokens - count, each.known - 1)
         drafts = len(scheduled.scheduled_spec_decode_tokens.get(name, ()))
+        each.computed += max(0, min(start + count, each.prompt.length) - start)
         accepted = start + count - start % (drafts + 1)
         tables = self.scheduler.kv_cache_manager.get_block_ids(name)
         follows_drafts, each.has_drafted = each.has_drafted, each.has_drafted or drafts > 0

@@ -24,14 +24,14 @@ class Truth:
     """The tokens of a request, with those that it must generate, and a digest of each prefix."""
 
     def __init__(self, prompt, image_pixels):
-        self.tokens, digests, digest = [], [], b""
+        self.tokens, digests, digest = [], [], (prompt.salt or "").encode()
         first, content = prompt.image or (-IMAGE_TOKENS, None)
         for position in range(prompt.length + prompt.outputs + _SPARE_TOKENS):
             token, image = (
                 3 + position % 97 + (prompt.branch if position >= prompt.branch else 0),
                 (),
             )
-            if position >= prompt.length:
+            if position >= min(prompt.length, prompt.answered):
                 token = 3 + digest[0]
             elif first <= position < first + IMAGE_TOKENS:
                 token, image = IMAGE_TOKEN, (content, image_pixels)

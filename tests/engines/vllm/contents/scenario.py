@@ -37,6 +37,10 @@ DEEPSEEK_V4 = Model((_COMPRESSED, Group("window", 16, (LATENT,)), Group("window"
 DEEPSEEK_V41 = Model((_COMPRESSED, Group("ring", heads=(1,)), Group("replay", 32, (LATENT,))))
 
 
+PREFILL = {"do_remote_decode": True, "do_remote_prefill": False, "remote_engine_id": None}
+DECODE = {"do_remote_prefill": True}
+
+
 @dataclass(frozen=True)
 class Prompt:
     length: int
@@ -49,11 +53,17 @@ class Prompt:
     """The number of forward passes before it arrives, unless the engine is idle sooner."""
     aborted: int | None = None
     """The number of steps with work for it after which it is aborted."""
+    answered: int = 10_000
+    """From this position on, it has the tokens that a prompt of that length generates."""
+    parameters: dict | None = None
+    """Its `kv_transfer_params`."""
+    salt: str | None = None
 
 
 @dataclass(frozen=True)
 class Deployment:
     prompts: tuple[Prompt, ...] = ()
+    role: str = "kv_both"
     ranks: int = 1
     context_ranks: int = 1
     interleave: int = 1

@@ -9,9 +9,11 @@ from tests.engines.vllm.contents.configs import RELEASE
 from tests.engines.vllm.contents.model import IMAGE_TOKENS
 from tests.engines.vllm.contents.scenario import (
     BLOCK,
+    DECODE,
     DEEPSEEK_V4,
     DEEPSEEK_V41,
     LATENT,
+    PREFILL,
     Deployment,
     Group,
     Model,
@@ -61,15 +63,17 @@ def lengths():
 
 @st.composite
 def prompts(draw, length, image):
-    length = draw(st.just(length) | lengths())
+    length_before, length = length, draw(st.just(length) | lengths())
     has_image = image is not None and image + IMAGE_TOKENS < length
     return Prompt(
         length,
         branch=draw(st.just(Prompt.branch) | lengths()),
         image=(image, draw(st.integers(0, 1))) if has_image else None,
-        outputs=draw(one_of([1, 2, 20, 40])),
+        outputs=draw(one_of([1, 1, 2, 20, 40])),
         arrives=draw(one_of([0, 1, 3, 1000])),
         aborted=draw(one_of([None, None, None, 0, 1, 5])),
+        answered=draw(one_of([Prompt.answered, Prompt.answered, length_before])),
+        parameters=draw(one_of([None, None, PREFILL, DECODE])),
     )
 
 
@@ -105,7 +109,12 @@ def scenarios(draw):
             step_tokens=draw(one_of([512, 32, 40])),
             is_tight=draw(st.booleans()),
             lost=draw(st.frozensets(st.integers(0, 5), max_size=1)),
-            settings={"load": draw(one_of(["async", "sync"])), "store_tp_size": ranks},
+            role=draw(one_of(["kv_both", "kv_both", "kv_producer", "kv_consumer"])),
+            settings={
+                "load": draw(one_of(["async", "sync"])),
+                "store_tp_size": ranks,
+                "handover_wait_ms": 10,
+            },
         )
         if shared.context_ranks == 1:
             fewer = max(1, ranks // draw(one_of([1, 1, 2, 4])))

@@ -20,6 +20,7 @@ from holdfast.engines.vllm.worker.kv_memory import (
     planes_of,
     save_parts,
     stored_bytes,
+    zero_block,
 )
 from holdfast.errors import Unsupported
 from holdfast_kvstore.policies import LIMITS
@@ -80,6 +81,9 @@ class DeviceMemory:
     def save(self, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
         parts = self._segments(blocks)
         return DeviceMove("save", save_parts(handle, blocks, parts), parts, self._counters)
+
+    def clear(self, group: int, block: int) -> None:
+        zero_block(self._pages[group], block, self._storages.__getitem__)
 
     def unregister(self) -> None:
         """Closes the regions, so that no kernel or NIC can access them. Raises DeadlineExceeded."""

@@ -12,7 +12,7 @@ from vllm.v1.kv_cache_interface import kv_cache_uses_per_token_head_scales
 
 from holdfast.engines._core.settings import CheckpointSettings
 from holdfast.engines._core.versions import release_of
-from holdfast.engines.vllm.model.cache_groups import check_group, read_group
+from holdfast.engines.vllm.model.cache_groups import check_group, layer_specs, read_group
 from holdfast.engines.vllm.model.engine_settings import (
     DRAFTS_FROM_HIDDEN_STATES,
     check_settings,
@@ -38,6 +38,8 @@ class Layout:
     hash_tokens: int
     lookahead_tokens: int = 0
     """Tokens after a block that its hash covers, because a drafter's KV depends on them."""
+    has_tails: bool = False
+    """Whether a hit may also end inside of a block."""
 
 
 def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettings) -> Layout:
@@ -65,7 +67,21 @@ def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettin
         raise Unsupported(
             f"block sizes of {sizes} tokens are not multiples of the hash block size, {hash_tokens}"
         )
-    return Layout(tuple(kinds), align, hash_tokens, lookahead_tokens(vllm_config))
+    has_tails = _has_tails(vllm_config, kv_cache_config, kinds)
+    return Layout(tuple(kinds), align, hash_tokens, lookahead_tokens(vllm_config), has_tails)
+
+
+def _has_tails(vllm_config: Any, kv_cache_config: Any, groups: list[KvGroup]) -> bool:
+    kinds = {group.kind for group in groups}
+    specs = (it for group in kv_cache_config.kv_cache_groups for it in layer_specs(group).values())
+    return not (
+        # These groups, these kernels and the output of routed experts need hits of whole blocks.
+        "uncached" in kinds
+        or any(getattr(spec, "prefill_chunk_alignment", 1) > 1 for spec in specs)
+        or vllm_config.aux_output_config.enabled
+        # With drafts, only the workers know which block has the accepted state.
+        or ("state" in kinds and vllm_config.speculative_config is not None)
+    )
 
 
 def recovers_from_sync_loads() -> bool:

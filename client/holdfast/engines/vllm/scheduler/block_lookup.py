@@ -72,6 +72,10 @@ class Lookup:
         stored[places] = stored_whole(self._started[group], len(places))
         return stored
 
+    def stored(self, group: int) -> list[bytes]:
+        """Returns the keys of the stored blocks of one group. The lookup must be done."""
+        return [self.keys[group][place] for place in np.flatnonzero(self.found(group))]
+
     def cancel(self) -> None:
         for call in self._calls:
             call.cancel()

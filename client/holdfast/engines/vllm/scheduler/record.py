@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from holdfast.engines._core.hints import Hints
 from holdfast.engines.vllm.media import names_contents
 from holdfast.engines.vllm.scheduler.block_lookup import Lookup
 from holdfast.engines.vllm.step import Adapter
+
+if TYPE_CHECKING:
+    from holdfast.engines.vllm.scheduler.handovers import Handover
+    from holdfast.engines.vllm.scheduler.hit_finder import TailSearch
+
+BlockTable = Sequence[Sequence[int]]
+"""The ids of a request's blocks, by KV group."""
 
 
 class BoundaryState(NamedTuple):
@@ -30,6 +37,8 @@ class EngineRequest(Protocol):
     num_computed_tokens: int
     num_prompt_tokens: int
     lora_request: Any
+    max_tokens: int
+    all_token_ids: Sequence[int]
 
     @property
     def num_tokens(self) -> int:
@@ -62,6 +71,11 @@ class Hashing:
     """Tokens after a block that its hash also covers."""
     counts_media: bool = False
     """Whether media are named by a counter or by callers, instead of by their contents."""
+    has_tails: bool = False
+    """Whether a hit may end inside of a block."""
+    extra_keys: Callable[[EngineRequest, int, int], object] = lambda *_: None
+    """Returns what the KV of a range of tokens depends on besides the tokens: the adapter, the
+    cache salt and media."""
 
     def hashes_max(self, request: EngineRequest) -> int:
         """Returns how many of the request's hashes can identify KV outside of this process."""
@@ -114,6 +128,20 @@ class Record:
     """The tokens that the engine had in its own cache when it last asked for a hit."""
     was_looked_up: bool = False
     was_counted: bool = False
+    handover: Handover | None = None
+    search: TailSearch | None = None
+    """The search for a tail that belongs to `lookup`."""
+    clean: set[int] = field(default_factory=set)
+    """The request's partial blocks that hold nothing of unrelated requests."""
+    state_tails: set[int] = field(default_factory=set)
+    """The lengths of the tails of which only the states have been saved."""
+    saved_tail: int = 0
+    """The length of the tail that was saved last."""
+
+    @property
+    def is_prefill(self) -> bool:
+        """Whether another engine is going to decode this request's prompt."""
+        return self.handover is not None and self.handover.is_prefill
 
     @property
     def hashes(self) -> int:

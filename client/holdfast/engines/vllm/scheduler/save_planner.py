@@ -13,6 +13,11 @@ from holdfast.engines.vllm.scheduler.record import BoundaryState, Record
 from holdfast.engines.vllm.scheduler.spaces import Spaces
 from holdfast.engines.vllm.step import Blocks, Save, Saved
 
+_FAILED_S = 30.0
+_FAILED_MAX = 65_536
+_STORED_S = 300.0
+_STORED_MAX = 262_144
+
 
 class SavePlanner:
     """Plans saves in prefix order. Blocks beyond the limit of `Holds` are retried in the next step.
@@ -25,17 +30,16 @@ class SavePlanner:
         hash_tokens: int,
         spaces: Spaces,
         holds: Holds,
-        stored: KnownKeys,
-        failed: KnownKeys,
         counters: Counters,
+        clock: Callable[[], float],
     ) -> None:
         self._groups = {group.number: group for group in groups}
         self._align = align
-        self._hash_tokens = hash_tokens
+        self.hash_tokens = hash_tokens
         self._spaces = spaces
         self._holds = holds
-        self._stored = stored
-        self._failed = failed
+        self.stored = KnownKeys(_STORED_MAX, _STORED_S, clock)
+        self.failed = KnownKeys(_FAILED_MAX, _FAILED_S, clock)
         self._counters = counters
 
     def keys(
@@ -44,7 +48,7 @@ class SavePlanner:
         """Returns the keys of the request's full blocks from `first` to `end` (default: the last).
         A key is the engine's hash of the block's whole prefix, rehashed with the weights' salt and
         the adapter's salt if there are any."""
-        ratio = group.block_tokens // self._hash_tokens
+        ratio = group.block_tokens // self.hash_tokens
         stop = record.hashes if end is None else min(end * ratio, record.hashes)
         hashes = list(record.request.block_hashes[(first + 1) * ratio - 1 : stop : ratio])
         left_out = self._spaces.generation.salt + (record.salt or b"")
@@ -56,6 +60,8 @@ class SavePlanner:
         """Drops the planned saves after a change of weights, because they could store the new
         weights' bytes under keys that other engines still use for the old weights."""
         self._counters.add("save_blocks_dropped/weights_changed", self._holds.give_up())
+        self.stored.clear()
+        self.failed.clear()
 
     def plan(
         self,
@@ -71,7 +77,7 @@ class SavePlanner:
         With `last`, the request is ending, and all its remaining blocks are held unless the limit
         is already exceeded.
         """
-        hashed = record.hashes * self._hash_tokens
+        hashed = record.hashes * self.hash_tokens
         parts: list[tuple[Blocks, int]] = []
         table: Sequence[Sequence[int]] = ()
         taken = 0
@@ -86,8 +92,8 @@ class SavePlanner:
             ):
                 continue
             each = self._spaces.block_bytes(group.number)
-            unlimited = last and self._holds.capacity(each, urgent=True) >= 0
-            if not last and self._holds.capacity(each) <= taken:
+            unlimited = self._takes_all(record, each, urgent=last)
+            if not (last or unlimited) and self._holds.capacity(each) <= taken:
                 continue
             table = table or table_of()
             record.saved[group.number] = full
@@ -102,6 +108,26 @@ class SavePlanner:
                     break
         self._holds.hold(record, parts)
 
+    def plan_whole(self, record: Record, parts: Sequence[Blocks]) -> bool:
+        """Plans saves of all `parts`, which cannot be postponed, or of none. Returns which."""
+        if record.stopped or not self._spaces.handles():
+            return False
+        sized = [
+            (part, self._spaces.block_bytes(part.group))
+            for part in parts
+            if any((part.group, key) not in self._holds for key in part.keys)
+        ]
+        if all(self._takes_all(record, each, urgent=True) for _, each in sized):
+            self._holds.hold(record, sized)
+            return True
+        self._counters.add("save_blocks_dropped/no_room", sum(len(it.ids) for it, _ in sized))
+        return False
+
+    def _takes_all(self, record: Record, block_bytes: int, *, urgent: bool) -> bool:
+        """Returns whether any number of blocks may be held. A prefill's purpose is to store them,
+        so a slow link delays the next requests instead of dropping them."""
+        return record.is_prefill or (urgent and self._holds.capacity(block_bytes, urgent=True) >= 0)
+
     def _postpone(self, record: Record, group: KvGroup, place: int, *, last: bool) -> None:
         """Defers the group's blocks from `place` on, or drops them if the request is ending."""
         if last:
@@ -112,7 +138,7 @@ class SavePlanner:
 
     def count_rest(self, record: Record, computed: int) -> None:
         """Counts the request's full blocks that were never planned, because saving had stopped."""
-        hashed = record.hashes * self._hash_tokens
+        hashed = record.hashes * self.hash_tokens
         rest = sum(
             max(0, min(computed, hashed) // group.block_tokens - record.saved[group.number])
             for group in self._groups.values()
@@ -128,7 +154,7 @@ class SavePlanner:
         for state in states:
             group = self._groups[state.group]
             place, inside = divmod(state.tokens, group.block_tokens)
-            hashed = record.hashes * self._hash_tokens
+            hashed = record.hashes * self.hash_tokens
             if (
                 inside
                 or not 0 < state.tokens <= hashed
@@ -138,7 +164,7 @@ class SavePlanner:
                 continue
             each = self._spaces.block_bytes(group.number)
             for part in self._absent(group, record, (state.block,), place - 1):
-                if self._holds.capacity(each, urgent=True) <= len(parts):
+                if not record.is_prefill and self._holds.capacity(each, urgent=True) <= len(parts):
                     self._counters.add("save_blocks_dropped/no_room")
                     continue
                 parts.append((part, each))
@@ -149,8 +175,8 @@ class SavePlanner:
         stored = [part.part(0, kept) for part, kept in zip(save.blocks, saved.kept, strict=True)]
         for part in stored:
             for key in part.keys:
-                self._stored.add((part.group, key))
-                self._failed.discard((part.group, key))
+                self.stored.add((part.group, key))
+                self.failed.discard((part.group, key))
         if tuple(stored) != save.blocks:
             if dropped := self._holds.drop_unsent(record):
                 self._counters.add("save_blocks_dropped/behind_hole", dropped)
@@ -169,7 +195,7 @@ class SavePlanner:
         wanted = [
             group.serves_hits(place, self._align)
             and not self._holds.is_null(block)
-            and (group.number, key) not in self._stored
+            and (group.number, key) not in self.stored
             and (group.number, key) not in self._holds
             for place, (block, key) in enumerate(zip(ids, keys, strict=True), first)
         ]

@@ -7,19 +7,20 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-
-import numpy as np
-import numpy.typing as npt
+from typing import Any
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines.vllm.model.lora import Adapters
 from holdfast.engines.vllm.scheduler.block_lookup import Lookup
 from holdfast.engines.vllm.scheduler.cost_model import CostModel
 from holdfast.engines.vllm.scheduler.generation import Generation
-from holdfast.engines.vllm.scheduler.groups import KvGroup, is_plain, longest_hit, stored_groups
-from holdfast.engines.vllm.scheduler.holds import BlockPool, Holds, KnownKeys
+from holdfast.engines.vllm.scheduler.groups import KvGroup, is_plain, stored_groups
+from holdfast.engines.vllm.scheduler.handovers import Handovers
+from holdfast.engines.vllm.scheduler.hit_finder import HitFinder
+from holdfast.engines.vllm.scheduler.holds import BlockPool, Holds
 from holdfast.engines.vllm.scheduler.prompt_counter import PromptCounter
 from holdfast.engines.vllm.scheduler.record import (
+    BlockTable,
     BoundaryState,
     EngineRequest,
     Hashing,
@@ -28,22 +29,18 @@ from holdfast.engines.vllm.scheduler.record import (
 )
 from holdfast.engines.vllm.scheduler.save_planner import SavePlanner
 from holdfast.engines.vllm.scheduler.sessions import Sessions
+from holdfast.engines.vllm.scheduler.shared_loads import SharedLoads
 from holdfast.engines.vllm.scheduler.spaces import Spaces
+from holdfast.engines.vllm.scheduler.tails import Tails
 from holdfast.engines.vllm.scheduler.warmer import Warmer
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Blocks, Load, Report, Step
 
-BlockTable = Sequence[Sequence[int]]
-"""The ids of a request's blocks, by KV group."""
 _LOOKUP_S = 5.0
 """A lookup result that is older than this is refreshed before it is used."""
 _QUEUEING_S = 0.002
 """How long `may_load` waits for a lookup. It waits because vLLM asks only once per request, and
 answering True for a request without hits delays the loads of later requests."""
-_FAILED_S = 30.0
-_FAILED_MAX = 65_536
-_STORED_S = 300.0
-_STORED_MAX = 262_144
 _EVENTS_MAX = 4_096
 SAVE_PARAMETER = "holdfast_save"
 """The key in `kv_transfer_params` that a request sets to false to opt out of saving its blocks."""
@@ -64,10 +61,11 @@ class SchedulerSide:
         *,
         reuses_blocks: bool = True,
         speculates: bool = False,
+        role: str | None = None,
     ) -> None:
         """Hits are multiples of `align` tokens, and all `workers` report on each save.
         `reuses_blocks` and `speculates` say whether the engine has a cache of prefixes or of media
-        embeddings, and whether it uses speculative decoding."""
+        embeddings, and whether it uses speculative decoding. For `role`, see `Handovers`."""
         self.weights = Generation(
             connection, hashes=settings.share_after_reset, reuses_blocks=reuses_blocks
         )
@@ -78,37 +76,33 @@ class SchedulerSide:
         # A step must compute at least one token, so a hit may have to leave out the last token.
         # After an asynchronous load, vLLM does that itself. But by then it has allocated the blocks
         # that the following token needs, and those suffice only if all groups have full attention.
-        self._last_token_is_left = not self._asynchronous or any(
-            group.kind != "full" for group in groups
-        )
+        leaves_last_token = not self._asynchronous or any(it.kind != "full" for it in groups)
         self._counters = connection.counters
-        self._groups = stored_groups(groups)
-        self._align = align
+        self._groups = groups = stored_groups(groups)
         self._hashing = hashing
         self._clock = clock
         self._records: dict[str, Record] = {}
-        self._stored = KnownKeys(_STORED_MAX, _STORED_S, clock)
-        self._failed = KnownKeys(_FAILED_MAX, _FAILED_S, clock)
         self._holds = Holds(workers, settings.save_bytes_max, clock)
-        self._saves = SavePlanner(
-            self._groups,
-            align,
-            hashing.tokens,
-            self.spaces,
-            self._holds,
-            self._stored,
-            self._failed,
-            connection.counters,
+        parts = self.spaces, self._holds
+        self._saves = SavePlanner(groups, align, hashing.tokens, *parts, self._counters, clock)
+        self._tails = Tails(groups, align, hashing, *parts, self._saves)
+        self._hits = HitFinder(
+            groups, align, *parts, self._saves, self._tails, clock, leaves_last_token
         )
+        self.shared_loads = SharedLoads(groups, align, hashing.tokens)
         self._saving = settings.save
         self._speculates = speculates
         self._lookup_s = settings.lookup_deadline_ms / 1000
         self._adapters = Adapters(connection.counters, connection.log)
         self._cost_model = CostModel(settings.load_policy == "always", connection.counters, clock)
-        self._sessions = Sessions(settings, connection, self.spaces, self._holds, clock)
-        self._warmer = Warmer(
-            self._groups, align, hashing.tokens, self.spaces, self._holds, self._cost_model
-        )
+        self._sessions = Sessions(settings, connection, *parts, clock)
+        # Handovers have their own queue, so that their many calls do not delay those of sessions.
+        self._leases = Sessions(settings, connection, *parts, clock)
+        self._handovers = Handovers(
+            settings, role, connection, groups, self.spaces, self._saves, self._tails, self._leases,
+            clock,
+        )  # fmt: skip
+        self._warmer = Warmer(groups, align, hashing.tokens, *parts, self._cost_model)
         self._prompts = PromptCounter(self._groups, align, self.spaces)
         self._loads: list[Load] = []
         self._newly_stored: deque[tuple[EngineRequest, Blocks]] = deque(maxlen=_EVENTS_MAX)
@@ -125,8 +119,9 @@ class SchedulerSide:
         record = Record(request, self._clock())
         record.hashes_max = self._hashing.hashes_max(request)
         parameters = getattr(request, "kv_transfer_params", None)
-        if isinstance(parameters, Mapping):
-            record.stores = parameters.get(SAVE_PARAMETER, True) is True
+        parameters = parameters if isinstance(parameters, Mapping) else {}
+        record.stores = parameters.get(SAVE_PARAMETER, True) is True
+        self._handovers.arrived(record, parameters)
         record.hints = self._sessions.hints_of(record)
         self._records[request.request_id] = record
         self._ask(record)
@@ -137,7 +132,10 @@ class SchedulerSide:
         # Note the use even for a miss, since another connector may fill the request's blocks.
         self._use_weights()
         record = self._records.get(request.request_id)
-        if record is None or skips_reading(request):
+        if record is None:
+            return 0, False
+        record.clean.clear()  # The request has no blocks now.
+        if skips_reading(request):
             return 0, False
         if record.load_failed and record.offered is not None:
             # After a failed load, the engine had no room for the next offer. Stop offering: vLLM
@@ -146,19 +144,16 @@ class SchedulerSide:
         record.offered, record.cached_tokens = None, computed
         if not record.loads:
             return 0, False
-        if record.lookup is None or self._is_old(record, record.lookup):
-            if self._ends_at(record, computed):
-                return 0, False
-            self._ask(record)
-        if record.lookup is None:
-            late = self._clock() - record.arrived_at >= self._lookup_s
-            return (None if record.waits and not late else 0), False
-        if not record.lookup.done():
+        if self.shared_loads.waits(request, computed):
             return None, False
-        record.asked_again = False
-        self._warmer.warm(record, computed)
-        tokens = self._hit(record, record.lookup, computed) - computed
-        if tokens <= 0 or not self._cost_model.offers(tokens):
+        end = self._hit(record, computed)
+        if end is None:
+            return None, False
+        tokens = end - computed
+        # A decoder that computed a long prompt would stall the other requests' tokens.
+        if tokens <= 0 or not (
+            self._handovers.is_expected(record) or self._cost_model.offers(tokens)
+        ):
             return 0, False
         record.offered = (computed, tokens)
         return tokens, self._asynchronous
@@ -168,11 +163,12 @@ class SchedulerSide:
         record = self._records.get(request.request_id)
         if record is None or not (self._asynchronous and record.loads) or skips_reading(request):
             return False
-        if record.lookup is None:
-            return record.waits
+        if record.lookup is None or self._handovers.is_expected(record):
+            return record.waits or record.lookup is not None
         record.lookup.wait(_QUEUEING_S)
-        is_open = not record.lookup.done() or self._is_old(record, record.lookup)
-        return is_open or self._hit(record, record.lookup, 0) > 0
+        return self._is_old(record, record.lookup) or (
+            self._hits.longest(record, record.lookup, 0) != 0
+        )
 
     def allocated(self, request: EngineRequest, table: BlockTable, tokens: int) -> None:
         """Plans the load of `tokens` offered tokens, for which the engine has allocated blocks."""
@@ -184,25 +180,29 @@ class SchedulerSide:
         assert tokens <= offered, (
             f"vLLM asked to load {tokens} tokens, but the connector reported {offered}"
         )
-        blocks = [
-            part
-            for group in self._groups
-            for part in self._parts(group, record.lookup, table, computed, computed + tokens)
-        ]
+        end = computed + tokens
+        kept = self.shared_loads.begin(request, computed, end) if self._asynchronous else {}
+        blocks = self._hits.blocks(record, table, computed, end, kept)
         record.loading = tokens
         record.scheduled = False
         self._loads.append(Load(request.request_id, tuple(blocks), adapter=record.adapter))
 
-    def finished(self, request: EngineRequest, table: BlockTable) -> None:
-        """Plans a finished request's last saves and its hints. It still owns its blocks here."""
+    def finished(self, request: EngineRequest, table: BlockTable) -> dict[str, Any] | None:
+        """Plans a finished request's last saves and its hints, and returns the `kv_transfer_params`
+        of its response. It still owns its blocks here."""
         record = self._records.pop(request.request_id, None)
         if record is None:
-            return
+            return None
         if record.lookup is not None:
             record.lookup.cancel()
-            record.lookup = None
+            record.lookup = record.search = None
         if record.scheduled and not record.loading and self._may_save(record):
             self._saves.plan(record, request.num_computed_tokens, lambda: table, last=True)
+            if request.max_tokens > 1:
+                computed = min(request.num_computed_tokens, request.num_tokens - 1)
+                self._handovers.computed(record, computed, table)
+            if self._tails.serve_turns:
+                self._tails.finished(record, table)
         if record.stopped:
             self._saves.count_rest(record, request.num_computed_tokens)
         if record.hints.leases:
@@ -210,6 +210,7 @@ class SchedulerSide:
             blocks = {group.number: self._saves.keys(group, record) for group in named}
             self._sessions.finished(record.hints, blocks)
         self._adapters.forget(request.request_id)
+        return self._handovers.finished(record)
 
     # ------------------------------------------------------------------------ steps
 
@@ -226,17 +227,15 @@ class SchedulerSide:
         if scheduled:
             self._use_weights()
         for name, tokens in scheduled.items():
-            record = self._records.get(name)
-            if record is not None:
-                record.scheduled = True
-                self._prompts.scheduled(record)
-                if self._may_save(record):
-                    computed = record.request.num_computed_tokens + tokens
-                    self._saves.plan(record, computed, partial(table_of, name))
+            if (record := self._records.get(name)) is not None:
+                self._computes(record, tokens, partial(table_of, name))
         for name, offered in states.items():
             record = self._records.get(name)
             if record is not None and self._may_save(record):
                 self._saves.plan_states(record, self._final(record, offered))
+                if self._tails.serve_turns:
+                    self._tails.offered(record, offered)
+        self.shared_loads.prune()
         self._warmer.poll()
         self._step += 1
         self._cost_model.step_begins(self._step, scheduled)
@@ -251,6 +250,7 @@ class SchedulerSide:
             wait=bool(loads) and not self._asynchronous,
             saves=self._holds.take_unsent(),
             cancelled=self._holds.take_cancelled(),
+            cleared=self._tails.take_uncleared(),
         )
 
     def heard(self, report: Report | None) -> None:
@@ -272,9 +272,11 @@ class SchedulerSide:
         for number, saved in report.saved.items():
             reported = self._holds.heard(number, saved)
             if reported is not None:
-                request = reported[0].request
-                self._newly_stored.extend((request, part) for part in self._saves.ended(*reported))
+                record, parts = reported[0], self._saves.ended(*reported)
+                self._handovers.stored(record, parts)
+                self._newly_stored.extend((record.request, it) for it in parts if not it.is_tail)
         self._sessions.advance()
+        self._leases.advance()
 
     def take_stored(self) -> list[tuple[EngineRequest, Blocks]]:
         stored = list(self._newly_stored)
@@ -300,10 +302,12 @@ class SchedulerSide:
         blocks = self._holds.release_all()
         self._counters.add("save_blocks_dropped/engine_reset", blocks)
         self._sessions.advance()
+        self._leases.advance()
 
     def close(self) -> None:
         self._adapters.close()
         self._sessions.close()
+        self._leases.close()
 
     def doubt(self) -> None:
         """Has the weights checked before the engine computes again."""
@@ -332,8 +336,6 @@ class SchedulerSide:
         self._generation += 1
         self._loads = [replace(load, outdated=True) for load in self._loads]
         self._saves.renew()
-        self._stored.clear()
-        self._failed.clear()
         for record in self._records.values():
             # Stop saving a running request, whose new blocks depend on KV from the old weights.
             record.stopped = bool(record.request.num_computed_tokens or record.loading)
@@ -352,37 +354,59 @@ class SchedulerSide:
             for record in self._records.values():
                 record.saved.clear()
 
+    def _computes(self, record: Record, tokens: int, table_of: Callable[[], BlockTable]) -> None:
+        """Plans what follows from a step that computes `tokens` tokens of a request."""
+        request = record.request
+        begin, end = request.num_computed_tokens, request.num_computed_tokens + tokens
+        self._handovers.scheduled(record, is_first=not record.scheduled)
+        record.scheduled = True
+        self._prompts.scheduled(record)
+        if self._may_save(record):
+            if self._tails.serve_turns or (record.is_prefill and self._tails.are_stored):
+                self._tails.clear(record, begin, end, table_of)
+            self._saves.plan(record, end, table_of)
+            if record.is_prefill and request.max_tokens == 1:
+                self._handovers.computed(record, min(end, request.num_tokens), table_of())
+
+    def _hit(self, record: Record, computed: int) -> int | None:
+        """Returns the length of the prefix that the engine can have after a load, or None if the
+        request must wait to find out."""
+        now, handover = self._clock(), record.handover
+        poll_at = None if handover is None else handover.poll_at
+        if poll_at is not None and now < poll_at:
+            return None
+        if handover is not None:
+            handover.poll_at = None
+        if record.lookup is None or poll_at is not None or self._is_old(record, record.lookup):
+            if self._hits.ends_at(record, computed):
+                return computed
+            self._ask(record)
+        if record.lookup is None:
+            is_patient = handover is not None and self._handovers.may_wait(record, now)
+            is_early = is_patient or now - record.arrived_at < self._lookup_s
+            return None if record.waits and is_early else computed
+        end = self._hits.longest(record, record.lookup, computed)
+        if end is None or self._handovers.waits(record, end, record.lookup.asked_at):
+            return None
+        record.asked_again = False
+        self._warmer.warm(record, computed)
+        return end
+
     def _ask(self, record: Record) -> None:
         record.asked_again = record.lookup is not None
         record.lookup = None
         # Read `opening` once, and before the handles, because the spaces may open at any moment.
         record.waits = self.spaces.opening
         handles = self.spaces.handles()
-        if record.waits or not handles or not record.hashes:
+        may_have_tail = record.handover is not None or self._tails.serve_turns
+        if record.waits or not handles or not (record.hashes or may_have_tail):
             return
         salted = self._salted(record)
         record.waits = salted is None
         if salted:
-            keys = {group.number: self._saves.keys(group, record) for group in self._groups}
-            places = {
-                it.number: [
-                    at for at in range(len(keys[it.number])) if it.serves_hits(at, self._align)
-                ]
-                for it in self._groups
-            }
-            prompt_group = self._prompts.prompt_group(record)
-            record.lookup = Lookup(handles, keys, places, self._clock(), prompt_group)
+            expected = self._handovers.asking(record)
+            self._hits.look_up(record, self._prompts.prompt_group(record), expected)
             self._warmer.asked(record)
-
-    def _ends_at(self, record: Record, computed: int) -> bool:
-        """Returns whether the next block recently failed to load, which makes a lookup useless."""
-        for group in self._groups:
-            if group.kind == "full":
-                place = computed // group.block_tokens
-                next_key = self._saves.keys(group, record, place, place + 1)
-                if any((group.number, key) in self._failed for key in next_key):
-                    return True
-        return False
 
     def _salted(self, record: Record) -> bool | None:
         """Returns whether the adapter's salt is known or not needed, or None while it is hashed."""
@@ -405,41 +429,6 @@ class SchedulerSide:
         grown = record.hashes // ratio > len(lookup.keys[first.number])
         return grown or self._clock() - lookup.asked_at > _LOOKUP_S
 
-    def _hit(self, record: Record, lookup: Lookup, computed: int) -> int:
-        found = [self._found(group, lookup) for group in self._groups]
-        limit = record.request.num_tokens - (1 if self._last_token_is_left else 0)
-        return longest_hit(self._groups, found, computed, limit, self._align)
-
-    def _found(self, group: KvGroup, lookup: Lookup) -> npt.NDArray[np.bool_]:
-        found = lookup.found(group.number)
-        for place in lookup.places[group.number]:
-            block = (group.number, lookup.keys[group.number][place])
-            if not found[place]:
-                self._stored.discard(block)
-            elif block in self._failed:
-                found[place] = False
-            else:
-                self._stored.add(block)
-        return found
-
-    def _parts(
-        self, group: KvGroup, lookup: Lookup, table: BlockTable, computed: int, end: int
-    ) -> list[Blocks]:
-        first, last = computed // group.block_tokens, end // group.block_tokens
-        keys, ids = lookup.keys[group.number], table[group.number]
-        # Load every allocated block, because the engine will treat them all as computed.
-        places = [place for place in range(first, last) if not self._holds.is_null(ids[place])]
-        if not places:
-            return []
-        return [
-            Blocks(
-                group.number,
-                tuple(keys[place] for place in places),
-                tuple(ids[place] for place in places),
-                places[0],
-            )
-        ]
-
     def _final(self, record: Record, states: Sequence[BoundaryState]) -> Sequence[BoundaryState]:
         """Returns the states that will not change. With speculative decoding, the engine moves the
         accepted draft's state into place later, so only states inside the prompt are final."""
@@ -459,8 +448,8 @@ class SchedulerSide:
 
     def _load_failed(self, name: str, keys: Sequence[tuple[int, bytes]]) -> None:
         for key in keys:
-            self._failed.add(key)
-            self._stored.discard(key)
+            self._saves.failed.add(key)
+            self._saves.stored.discard(key)
         record = self._records.get(name)
         if record is not None:
             record.loading, record.load_failed = 0, True

@@ -59,7 +59,11 @@ class Sessions:
         ):
             _, hints, blocks = self._waiting.popleft()
             for lease, seconds in hints.leases.items():
-                self._leases.retain(lease, seconds, blocks)
+                self.retain(lease, seconds, blocks)
+
+    def retain(self, lease: str, seconds: float, blocks: Mapping[int, Sequence[bytes]]) -> None:
+        """Retains blocks that are stored already. With 0 seconds, it releases the lease."""
+        self._leases.retain(lease, seconds, blocks)
 
     def close(self) -> None:
         self._leases.close()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from threading import RLock
-from typing import Protocol
+from typing import Any, Protocol
 
 import numpy as np
 
@@ -57,6 +57,9 @@ class KvMemory(Protocol):
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
         """Starts saving `blocks`, whose memory must not change until the save ends."""
+
+    def clear(self, group: int, block: int) -> None:
+        """Zeroes a block, before any work that the engine starts afterwards."""
 
     def unregister(self) -> None:
         """Stops using the memory until `restore`, so that the engine may unmap it. Raises
@@ -106,6 +109,14 @@ def joined(pages: Sequence[Page]) -> list[Page]:
     return whole
 
 
+def zero_block(pages: Sequence[Page], block: int, storage_of: Callable[[int], Any]) -> None:
+    """Zeroes a block. `storage_of` returns one of the engine's allocations as an array of bytes."""
+    for page in joined(pages):
+        for run in range(page.runs):
+            begin = page.base + block * page.stride + run * page.run_stride
+            storage_of(page.storage)[begin : begin + page.run_bytes] = 0
+
+
 def planes_of(pages: Sequence[Page], regions: Mapping[int, Region]) -> list[list[Plane]]:
     """Converts pages to planes, with one list for each part. `regions` is keyed by storage."""
     return [
@@ -146,6 +157,8 @@ class HostMemory:
         """`regions` is keyed by storage. `pages` has the pages of each group's layers, in order."""
         self.regions = list(regions.values())
         self.gpu: int | None = None
+        self._regions = regions
+        self._pages = pages
         self._planes = {group: planes_of(layers, regions) for group, layers in pages.items()}
 
     def block_bytes(self, group: int) -> int:
@@ -156,6 +169,12 @@ class HostMemory:
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> Moving:
         return self._moving(blocks, handle.save_s, partial(save_parts, handle))
+
+    def clear(self, group: int, block: int) -> None:
+        regions = self._regions
+        zero_block(
+            self._pages[group], block, lambda it: np.frombuffer(regions[it].memory, np.uint8)
+        )
 
     def _moving(
         self,

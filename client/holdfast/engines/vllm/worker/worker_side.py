@@ -108,6 +108,10 @@ class WorkerSide:
             self._fail_loads()
         if step.spaces is not None:
             self._open(step.spaces)
+        for group, block in step.cleared:
+            for shard in self._shards.get(group, ()):
+                if shard.writes:
+                    self._memory.clear(group if shard.pages is None else shard.pages, block)
 
     def load(self, step: Step) -> None:
         """Starts the step's loads, and waits for them if its forward pass needs them."""
