@@ -38,8 +38,8 @@ class Engine:
         gc.collect()
         gc.freeze()
 
-    def ask(self, prompts: list[list[int]], max_tokens: int) -> dict[str, Any]:
-        """Computes prompts together, greedily.
+    def ask(self, prompts: list[list[int]], max_tokens: int, samples: int) -> dict[str, Any]:
+        """Computes prompts together, greedily unless there are several `samples` of each.
 
         Answers tokens and the times at which each was there (seconds since all were handed in) by
         prompt; steps that computed something; growth of counters; seconds until all was stored.
@@ -51,7 +51,7 @@ class Engine:
         before, steps = _counters(), 0
         began = time.perf_counter()
         for name, prompt in zip(names, prompts, strict=True):
-            self._add(name, prompt, max_tokens)
+            self._add(name, prompt, max_tokens, samples)
         while len(tokens) < len(prompts):
             outputs, computed = self._step()
             now = time.perf_counter() - began
@@ -90,11 +90,15 @@ class Engine:
         """Ends the engine."""
         self._llm.llm_engine.engine_core.shutdown()
 
-    def _add(self, name: str, prompt: list[int], max_tokens: int) -> None:
+    def _add(self, name: str, prompt: list[int], max_tokens: int, samples: int) -> None:
         from vllm import SamplingParams, TokensPrompt
 
         params = SamplingParams(
-            temperature=0.0, max_tokens=max_tokens, ignore_eos=True, detokenize=False
+            n=samples,
+            temperature=float(samples > 1),
+            max_tokens=max_tokens,
+            ignore_eos=True,
+            detokenize=False,
         )
         self._llm.llm_engine.add_request(name, TokensPrompt(prompt_token_ids=prompt), params)
 
@@ -149,7 +153,7 @@ def main() -> None:
         if request["do"] == "reset":
             tell({"reset": engine.reset()})
         else:
-            tell(engine.ask(request["prompts"], request["max_tokens"]))
+            tell(engine.ask(request["prompts"], request["max_tokens"], request["samples"]))
     engine.close()
 
 

@@ -22,6 +22,7 @@ _ENVIRONMENT = {
     "OMP_NUM_THREADS": "1",
     "HF_HUB_OFFLINE": "1",
     "VLLM_NO_USAGE_STATS": "1",
+    "VLLM_HOST_IP": "127.0.0.1",
     "VLLM_ENABLE_V1_MULTIPROCESSING": "0",
     "VLLM_CPU_KVCACHE_SPACE": "1",
     # Else each engine binds its thread to the first core, beside whatever else runs there.
@@ -91,11 +92,10 @@ class Resident:
         """Until it is up."""
         self._driven.next_result(_START_S)
 
-    def ask(self, prompts: Sequence[Sequence[int]], max_tokens: int) -> Answer:
+    def ask(self, prompts: Sequence[Sequence[int]], max_tokens: int, samples: int = 1) -> Answer:
         """Lets it compute prompts together; back when also their blocks are stored."""
-        self._driven.say(
-            {"do": "ask", "prompts": [list(each) for each in prompts], "max_tokens": max_tokens}
-        )
+        asked = {"prompts": [list(each) for each in prompts], "max_tokens": max_tokens}
+        self._driven.say({"do": "ask", **asked, "samples": samples})
         return Answer(**self._driven.next_result(_ANSWER_S))
 
     def forget(self) -> None:

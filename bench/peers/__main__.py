@@ -1,4 +1,4 @@
-"""`python -m bench.peers`: Holdfast beside other systems, in one run, on loopback."""
+"""`python -m bench.peers`: Holdfast beside other systems, in one run, on a private network."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from bench.peers.gateways import agents, clones, exports, import_bucket, mount, 
 from bench.peers.isolation import enter_private_namespaces
 from bench.peers.kv import comparison as kv
 from bench.peers.kv import restarts
+from bench.peers.ranks import fetched, models, prompts
 from bench.peers.sql import busy_table, recent_records, tpch
 from bench.peers.streams import kafka, topic_table
 from bench.peers.vectors import million, puts
@@ -28,6 +29,9 @@ from bench.report import machine, print_table, update_json
 PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "kv": kv.measure,
     "kv-restarts": restarts.measure,
+    "eight-ranks": prompts.measure,
+    "eight-workers": models.measure,
+    "fetched-bytes": fetched.measure,
     "file-creates": creates.measure,
     "many-clients": clients.measure,
     "large-files": large_files.measure,

@@ -94,6 +94,8 @@ class ScopedHoldfast(Holdfast):
 class Minio(Store):
     """MinIO syncs an object's files by default. MINIO_FS_OSYNC would sync the whole machine."""
 
+    listen_host = "127.0.0.1"
+
     def serve_s3(self) -> Endpoint:
         endpoint = _new_endpoint()
         environment = {
@@ -102,7 +104,7 @@ class Minio(Store):
             "MINIO_ROOT_PASSWORD": endpoint.secret,
             "MINIO_API_REQUESTS_MAX": "1024",
         }
-        address = f"127.0.0.1:{endpoint.port}"
+        address = f"{self.listen_host}:{endpoint.port}"
         command = (find("minio"), "server", "--address", address, self.folder / "data")
         self.spawn("minio", command, partial(is_listening, endpoint.port), environment)
         return endpoint

@@ -73,9 +73,9 @@ def measure(rounds: int) -> list[Figure]:
         minio = stack.enter_context(Minio())
         endpoint = minio.serve_s3()
         Bed(minio, endpoint, bytes(2 << 20)).create_bucket()
-        paths, checksums = _store_checkpoint(volume, endpoint)
+        paths, checksums = store_checkpoint(volume, endpoint)
         ours = stack.enter_context(_worker(Path(sys.executable), "holdfast", _reach(local)))
-        theirs = stack.enter_context(_worker(PEERS / "bin/python", "streamer", _aws(endpoint)))
+        theirs = stack.enter_context(_worker(PEERS / "bin/python", "streamer", aws(endpoint)))
         urls = [f"s3://{BUCKET}/{path}" for path in paths]
         loaders = {HOLDFAST: Loader(ours, {"url": f"holdfast://{BUCKET}/model"})}
         for name, (owned, environment) in STREAMER_SETTINGS.items():
@@ -95,10 +95,10 @@ def measure(rounds: int) -> list[Figure]:
     return [replace(figure, beside=beside)]
 
 
-def _store_checkpoint(
-    volume: holdfast.Volume, endpoint: Endpoint
+def store_checkpoint(
+    volume: holdfast.Volume, endpoint: Endpoint | None, shards: int = SHARDS
 ) -> tuple[list[str], dict[str, int]]:
-    """Puts the same shards into both systems. Returns their paths and each tensor's CRC-32."""
+    """Puts the same shards into a volume and a bucket. Returns their paths and tensors' CRC-32."""
     shapes = {
         **dict.fromkeys(("input_norm", "output_norm"), (HIDDEN,)),
         **dict.fromkeys(("q", "k", "v", "o"), (HIDDEN, HIDDEN)),
@@ -106,7 +106,7 @@ def _store_checkpoint(
     }
     random, paths = np.random.default_rng(1), []
     checksums: dict[str, int] = {}
-    for shard in range(SHARDS):
+    for shard in range(shards):
         tensors = {
             f"layers.{layer}.{name}": random.integers(0, 1 << 16, shape, np.uint16).view(np.float16)
             for layer in range(shard * LAYERS_PER_SHARD, (shard + 1) * LAYERS_PER_SHARD)
@@ -115,7 +115,8 @@ def _store_checkpoint(
         checksums |= {name: zlib.crc32(tensor.data) for name, tensor in tensors.items()}
         path, content = f"model/model-{shard}.safetensors", save(tensors)
         volume.put(path, content)
-        send(endpoint, iter([Request("PUT", f"/{BUCKET}/{path}", content, 0, len(content))]), 1)
+        if endpoint is not None:
+            send(endpoint, iter([Request("PUT", f"/{BUCKET}/{path}", content, 0, len(content))]), 1)
         paths.append(path)
     return paths, checksums
 
@@ -128,9 +129,10 @@ def _reach(local: holdfast.LocalCluster) -> dict[str, str]:
     }
 
 
-def _aws(endpoint: Endpoint) -> dict[str, str]:
+def aws(endpoint: Endpoint, host: str = "127.0.0.1") -> dict[str, str]:
+    """Returns the variables with which the streamer reaches the bucket."""
     return {
-        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{endpoint.port}",
+        "AWS_ENDPOINT_URL": f"http://{host}:{endpoint.port}",
         "AWS_ACCESS_KEY_ID": endpoint.key_id,
         "AWS_SECRET_ACCESS_KEY": endpoint.secret,
         "AWS_DEFAULT_REGION": REGION,

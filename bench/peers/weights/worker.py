@@ -18,7 +18,7 @@ Tensors = Iterator[tuple[str, Any]]
 """Names, and arrays of bytes."""
 
 
-def from_volume(url: str) -> Tensors:
+def from_volume(url: str, workers: int = 1) -> Tensors:
     """As the load format `holdfast` reads, from a new connection on."""
     from holdfast.engines.vllm.loader.settings import LoaderSettings
     from holdfast.engines.vllm.loader.stored_model import StoredModel
@@ -29,11 +29,13 @@ def from_volume(url: str) -> Tensors:
     settings = LoaderSettings(transport="tcp")
     with settings.connect() as cluster, StoredModel(cluster, ModelUrl.parse(url)) as model:
         files = [name for name in model.files if name.endswith(SAFETENSORS)]
-        for tensor, data in TensorReader(model, files, settings.read_ahead_bytes):
+        for tensor, data in TensorReader(model, files, settings.read_ahead_bytes, workers=workers):
             yield tensor.name, data
 
 
-def from_streamer(urls: list[str], owned: bool, environment: dict[str, str]) -> Tensors:
+def from_streamer(
+    urls: list[str], owned: bool, environment: dict[str, str], distributed: bool = False
+) -> Tensors:
     """As the load format `runai_streamer` reads, from a new streamer on."""
     import torch
     from runai_model_streamer import SafetensorsStreamer
@@ -41,7 +43,7 @@ def from_streamer(urls: list[str], owned: bool, environment: dict[str, str]) -> 
     os.environ.update(environment)
     try:
         with SafetensorsStreamer() as streamer:
-            streamer.stream_files(urls, owned=owned)
+            streamer.stream_files(urls, is_distributed=distributed, owned=owned)
             for name, tensor in streamer.get_tensors():
                 yield name, tensor.view(torch.uint8).numpy()
     finally:

@@ -1,0 +1,1 @@
+"""Eight processes of one host that need the same bytes, behind a limited link."""
