@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use holdfast_client::{Plane, Segments as NativeSegments};
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use pyo3::buffer::PyBuffer;
+use pyo3::buffer::{PyBuffer, PyUntypedBuffer};
 use pyo3::prelude::*;
 use pyo3::types::{PyInt, PyList, PyRange, PyTuple};
 
@@ -99,6 +99,23 @@ impl Segments {
 
     fn release(&self) {
         self.native().release();
+    }
+
+    fn copy_from(
+        &self,
+        py: Python<'_>,
+        first_block: i64,
+        source: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let source = PyUntypedBuffer::get(source)?;
+        if !source.is_c_contiguous() {
+            return Err(SegmentsError::new_err("the source is not C-contiguous"));
+        }
+        let (address, bytes) = (source.buf_ptr() as usize, source.len_bytes());
+        let segments = self.native();
+        // SAFETY: `source` keeps its contiguous bytes mapped until this function returns.
+        py.detach(|| unsafe { segments.copy_from(first_block, address as *const u8, bytes) })
+            .map_err(raised)
     }
 
     fn device_checksums(&self) -> Vec<u32> {

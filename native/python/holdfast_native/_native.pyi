@@ -673,6 +673,10 @@ class Segments:
         """Marks the regions as in use, like an operation. Raises ClientError if one is closed."""
     def release(self) -> None:
         """Ends one use that `acquire` began."""
+    def copy_from(self, first_block: int, source: Buffer) -> None:
+        """Copies whole blocks, back to back in the C-contiguous `source`, into the blocks from
+        `first_block` on, without the GIL. Raises SegmentsError if they do not fit or the memory is
+        read-only or on a device, and ClientError if a region is closed."""
     def device_checksums(self) -> list[int]:
         """Returns the CRC-32Cs that the caller must verify after a get into GPU memory."""
     def set_device_checksums(self, checksums: Sequence[int]) -> None:

@@ -152,8 +152,29 @@ pub enum SegmentsError {
     /// The blocks are in GPU memory, which the CPU cannot read for erasure coding.
     #[error("blocks in device memory cannot be erasure-coded; copy them through host memory")]
     StripedOnDevice,
-    /// A get would write into read-only memory.
-    #[error("a get cannot write to plane {plane}, which is read-only; pass a writable buffer")]
+    /// The blocks are in GPU memory, which the CPU cannot copy to.
+    #[error("cannot copy into device memory; pass segments of host memory")]
+    CopyToDevice,
+    /// The source of a copy does not consist of whole blocks.
+    #[error("the source has {bytes} bytes, which is no multiple of the block size {block_bytes}")]
+    PartialBlock {
+        /// The length of the source in bytes.
+        bytes: usize,
+        /// The block size of the segments in bytes.
+        block_bytes: usize,
+    },
+    /// A copy would write blocks that the segments do not have.
+    #[error("cannot copy {count} blocks from block {first} on into segments of {blocks} blocks")]
+    BlockRange {
+        /// The position of the first block to write.
+        first: i64,
+        /// The number of blocks in the source.
+        count: usize,
+        /// The number of blocks in the segments.
+        blocks: usize,
+    },
+    /// A get or a copy would write into read-only memory.
+    #[error("cannot write blocks to plane {plane}, which is read-only; pass a writable buffer")]
     ReadOnly {
         /// The index of the read-only plane.
         plane: usize,

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use holdfast_checksum::ChecksumCopy;
 use holdfast_wire::KeyStatus;
 
-use crate::Segments;
 use crate::connection::CopyBlock;
 use crate::memory::segments::BlockCursor;
 use crate::ops::operation::CopyBatch;
 use crate::ops::request::Request;
+use crate::{ClientError, Segments, SegmentsError};
 
 /// The number of bytes that are copied between two checks of whether the operation has ended.
 const COPY_SLICE_BYTES: usize = 4 << 20;
@@ -78,6 +78,61 @@ impl CopyBatch {
             }
             left = left.saturating_sub(segments.block_bytes());
         }
+    }
+}
+
+impl Segments {
+    /// Copies the whole blocks that lie back to back at `source` into the blocks from `first` on.
+    /// The source may change meanwhile, in which case the blocks get a mix of old and new bytes.
+    ///
+    /// # Errors
+    /// The source does not fit the segments, their memory is read-only or on a device, or a region
+    /// is closed. Nothing is copied then.
+    ///
+    /// # Safety
+    /// `bytes` bytes at `source` must stay mapped during the call.
+    pub unsafe fn copy_from(
+        &self,
+        first: i64,
+        mut source: *const u8,
+        bytes: usize,
+    ) -> Result<(), ClientError> {
+        let (blocks, block_bytes) = (self.blocks(), self.block_bytes());
+        let count = bytes / block_bytes;
+        if !bytes.is_multiple_of(block_bytes) {
+            return Err(SegmentsError::PartialBlock { bytes, block_bytes }.into());
+        }
+        let Some(begin) = usize::try_from(first)
+            .ok()
+            .filter(|it| it + count <= blocks)
+        else {
+            return Err(SegmentsError::BlockRange {
+                first,
+                count,
+                blocks,
+            }
+            .into());
+        };
+        if self.is_on_device() {
+            return Err(SegmentsError::CopyToDevice.into());
+        }
+        if let Some(plane) = self.readonly_plane() {
+            return Err(SegmentsError::ReadOnly { plane }.into());
+        }
+        self.acquire()?;
+        for block in begin..begin + count {
+            let mut cursor = BlockCursor::default();
+            while let Some((address, run_bytes)) = self.next(block, &mut cursor, usize::MAX) {
+                // SAFETY: the run is within an acquired, writable region, and the runs of `count`
+                // blocks add up to the length of the source. The two may overlap.
+                unsafe {
+                    std::ptr::copy(source, address, run_bytes);
+                    source = source.add(run_bytes);
+                }
+            }
+        }
+        self.release();
+        Ok(())
     }
 }
 
