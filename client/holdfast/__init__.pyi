@@ -17,6 +17,7 @@ from ._functions.registry import Functions as Functions
 from ._functions.triggers import Trigger as Trigger
 from ._functions.triggers import Triggers as Triggers
 from ._gpu.gpu import Gpu as Gpu
+from ._host.share import HostShare as HostShare
 from ._kv.aio import SpaceAio as SpaceAio
 from ._kv.futures import SpaceFutures as SpaceFutures
 from ._kv.keys import Keys as Keys

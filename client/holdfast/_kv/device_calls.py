@@ -25,6 +25,8 @@ from holdfast.errors import ForkedError, InvalidArgument
 from holdfast_native import NativeError, OperationKind
 
 R = TypeVar("R")
+StagedGet = Callable[[NativeKeys, Segments, float], Pending[GetResult]]
+"""Starts a get into host memory, with a deadline in seconds."""
 
 
 class ArrayCall(Call[R]):
@@ -52,8 +54,9 @@ class ArrayCall(Call[R]):
     def run(self) -> R:
         return self.pending().result()
 
-    def pending(self) -> Pending[R]:
-        """Starts the call, ordered after the work that is queued in the caller's stream."""
+    def pending(self, get: StagedGet | None = None) -> Pending[R]:
+        """Starts the call, ordered after the work that is queued in the caller's stream. If `get`
+        is given, it reads each piece into staging memory."""
         kind, _, keys, _, _, deadline_ms = self.arguments
         self._session.check_usable()
         is_put, gpu, rdma = kind == OperationKind.PUT, self._regions[0].gpu, self._session.rdma
@@ -68,9 +71,12 @@ class ArrayCall(Call[R]):
                 if isinstance(own_keys, np.ndarray)
                 else [own_keys[place] for place in places.tolist()]
             )
+            if get is not None:
+                return get(some, segments, deadline_s)
             return self._start_part(some, int(places[0]) if is_put else 0, segments, deadline_s)
 
-        is_direct = self._may_go_direct and rdma is not None and gpu._goes_direct(rdma)
+        may_go_direct = self._may_go_direct and get is None
+        is_direct = may_go_direct and rdma is not None and gpu._goes_direct(rdma)
         request = Request(self._segments, is_put, is_direct, deadline_ms / 1000, start_call)
         return ArrayPending(*gpu._start(request), self.result_of)
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from threading import Event, Lock, Thread
 
 import holdfast
-from holdfast import Cluster, Region, Space, Tls
+from holdfast import Cluster, HostShare, Region, Space, Tls
 from holdfast.engines._core.circuit_breaker import PAUSE_S_MAX, PAUSE_S_MIN, CircuitBreaker
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import reason_of
@@ -58,20 +58,27 @@ class Connection:
         self._lock = Lock()
         self._handles: list[SpaceHandle] = []
         self._regions: list[Region] = []
+        self._shares: dict[int, HostShare] = {}
+        """By their number of processes. They belong to `_cluster`, whose key they prove."""
         self._closing = Event()
         self._wake = Event()
         self._thread: Thread | None = None
         self._process = os.getpid()
 
     def open(
-        self, label: str, fingerprint: Fingerprint, block_bytes: int, parts: int = 1
+        self,
+        label: str,
+        fingerprint: Fingerprint,
+        block_bytes: int,
+        parts: int = 1,
+        readers: int = 1,
     ) -> SpaceHandle:
         """Returns a handle at once, and opens or creates its space in the background.
 
-        `label` is the readable part of the space's name. For `parts`, see `SpaceHandle.parts`.
+        `label` is the readable part of the space's name. For the others, see `SpaceHandle`.
         """
         name = fingerprint.space_name(self.settings.space, label)
-        handle = SpaceHandle(name, fingerprint, block_bytes, self, parts)
+        handle = SpaceHandle(name, fingerprint, block_bytes, self, parts, readers)
         with self._lock:
             for known in self._handles:  # An engine may return to weights that it had before.
                 if (known.name, known.block_bytes, known.parts) == (name, block_bytes, parts):
@@ -160,10 +167,30 @@ class Connection:
     def _end(self) -> None:
         with self._lock:
             cluster = self._cluster
+        self._close_shares()
         with contextlib.suppress(HoldfastError):
             cluster.close()
         if self._thread is not None:
             self._thread.join()
+        self._close_shares()  # The thread may have been creating one.
+
+    def _close_shares(self) -> None:
+        with self._lock:
+            shares, self._shares = self._shares, {}
+        for share in shares.values():
+            share.close()
+
+    def _share(self, processes: int) -> HostShare | None:
+        share = self._shares.get(processes)
+        if share is None and processes > 1:
+            try:
+                share = HostShare(self._cluster, processes)
+            except HoldfastError as error:
+                self.log.warning("this rank fetches shared KV by itself: %s", error)
+                return None
+            with self._lock:
+                self._shares[processes] = share
+        return share
 
     def _open_handles(self) -> None:
         pauses = _BACKOFF.pauses()
@@ -188,7 +215,7 @@ class Connection:
         self._note_members(None)
         for region in self._regions:
             space.preregister(region, wait=False)
-        handle.attach(space)
+        handle.attach(space, self._share(handle.readers))
         self.log.info("Holdfast is connected: space %s is open", handle.name)
         self._explain_similar_spaces(handle)
         return True
@@ -247,6 +274,7 @@ class Connection:
             handles = list(self._handles)
         for handle in handles:
             handle.detach()
+        self._close_shares()
         with contextlib.suppress(HoldfastError):
             old.close()
 

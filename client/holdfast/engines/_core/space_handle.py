@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from holdfast import ExistsResult, Keys, Pending, Region, Segments, Space, Status
+from holdfast import ExistsResult, HostShare, Keys, Pending, Region, Segments, Space, Status
 from holdfast.engines._core.circuit_breaker import CircuitBreaker
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
@@ -44,17 +44,21 @@ class SpaceHandle:
         block_bytes: int,
         connection: _Connection,
         parts: int = 1,
+        readers: int = 1,
     ) -> None:
         self.name = name
         self.fingerprint = fingerprint
         self.block_bytes = block_bytes
         self.parts = parts
         """The number of stored blocks into which each of the engine's blocks is split."""
+        self.readers = readers
+        """The number of this host's processes that load the same blocks."""
         self.refused: HoldfastError | None = None
         """The error with which the cluster has refused to open the space, if it has."""
         self._connection = connection
         self._counters = connection.counters
         self._space: Space | None = None
+        self._share: HostShare | None = None
         self._opened: list[Callable[[], object]] = []
         self._listeners: list[Callable[[], object]] = []
 
@@ -62,8 +66,9 @@ class SpaceHandle:
     def ready(self) -> bool:
         return self._space is not None
 
-    def attach(self, space: Space) -> None:
-        self._space = space
+    def attach(self, space: Space, share: HostShare | None = None) -> None:
+        """Starts using the space. Loads go through `share`, if there is one."""
+        self._share, self._space = share, space
         self.refused = None
         self._call_opened()
 
@@ -127,12 +132,13 @@ class SpaceHandle:
         """Starts reading blocks into `segments`. The default deadline is `load_s`."""
         if deadline_s is None:
             deadline_s = self.load_s
-        return self._start(
-            "load",
-            keys,
-            _FOUND,
-            lambda space: space.futures.get(keys, segments, deadline=deadline_s),
-        )
+
+        def call(space: Space) -> Pending[Any]:
+            if (share := self._share) is not None:
+                return share.get(space, keys, segments, deadline=deadline_s)
+            return space.futures.get(keys, segments, deadline=deadline_s)
+
+        return self._start("load", keys, _FOUND, call)
 
     def put(
         self,

@@ -65,13 +65,20 @@ class Opening:
     """Opens the space in the background once all fingerprint fields are known."""
 
     def __init__(
-        self, connection: Connection, label: str, fields: Fields, slow: LazyFields, block_bytes: int
+        self,
+        connection: Connection,
+        label: str,
+        fields: Fields,
+        slow: LazyFields,
+        block_bytes: int,
+        readers: int = 1,
     ) -> None:
         """`fields` are those already known. See `Connection.open` for the other arguments."""
         self._connection = connection
         self._label = label
         self._fields = fields
         self._block_bytes = block_bytes
+        self._readers = readers
         self._handle: SpaceHandle | None = None
         self._settled = Event()
         slow.when_known(self._known)
@@ -89,5 +96,7 @@ class Opening:
             self._settled.set()
             return
         fingerprint = Fingerprint({**self._fields, **found})
-        self._handle = self._connection.open(self._label, fingerprint, self._block_bytes)
+        self._handle = self._connection.open(
+            self._label, fingerprint, self._block_bytes, readers=self._readers
+        )
         self._handle.when_settled(self._settled.set)

@@ -14,6 +14,8 @@ from typing import Any, NamedTuple
 from holdfast import Entry, PinnedFile
 from holdfast.errors import Corrupt, Unsupported
 
+CHUNK_BYTES = 1 << 20
+"""A volume fetches a large file in chunks of this size, and whole chunks without a copy."""
 _LENGTH_BYTES = 8
 _HEADER_BYTES_MAX = 100_000_000
 """The largest header that the safetensors library accepts."""
@@ -70,19 +72,23 @@ class Header:
     """The file's tensors, sorted by offset."""
 
 
-def read_header(file: PinnedFile[Entry], url: str) -> Header:
-    """Returns the header of the file that `url` names in errors.
+def read_header(file: PinnedFile[Entry], url: str, start: bytes = b"") -> Header:
+    """Returns the header of the file that `url` names in errors. `start` has its first bytes.
 
     Raises:
         Corrupt: The header is invalid, or does not account for exactly the bytes of the file.
         Unsupported: A tensor has an unknown element type.
     """
     size = file.info.size
-    length = int.from_bytes(file.read(0, _LENGTH_BYTES), "little")
+
+    def first(nbytes: int) -> bytes:
+        return start[:nbytes] + file.read(len(start), max(0, nbytes - len(start)))
+
+    length = int.from_bytes(first(_LENGTH_BYTES), "little")
     try:
         if length > min(size - _LENGTH_BYTES, _HEADER_BYTES_MAX):
             raise ValueError(f"its {size} bytes do not begin with a complete header")
-        raw = file.read(0, _LENGTH_BYTES + length)
+        raw = first(_LENGTH_BYTES + length)
         fields = json.loads(raw[_LENGTH_BYTES:].decode())
         if not isinstance(fields, dict):
             raise ValueError("its header is not a JSON object")

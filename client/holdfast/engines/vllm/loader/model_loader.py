@@ -119,6 +119,10 @@ class HoldfastModelLoader(DefaultModelLoader):
             files,
             self._settings.read_ahead_bytes,
             lambda name: not should_skip_weight(name, self.local_expert_ids),
+            workers=self._settings.workers,
+            is_common=lambda name: (
+                self.local_expert_ids is None or not should_skip_weight(name, set())
+            ),
         )
         self.counter_before_loading_weights = self.counter_before_loading_weights or perf_counter()
         with tqdm(

@@ -8,6 +8,7 @@ from typing import Any
 from vllm.model_executor.model_loader import register_model_loader
 
 from holdfast.engines.vllm.loader.model_loader import HoldfastModelLoader, fetch, resolve
+from holdfast.engines.vllm.loader.settings import WORKERS_MAX
 from holdfast.engines.vllm.loader.url import LOAD_FORMAT, is_model_url
 from holdfast.engines.vllm.patches import accept_format_for_sparse_disk, accept_model_urls
 from holdfast.errors import ConfigInvalid
@@ -53,3 +54,16 @@ def _choose_format(arguments: Any, config: Any) -> None:
             f"the load format {config.load_format} cannot read {url}: use --load-format "
             f"{LOAD_FORMAT}"
         )
+    if config.load_format == LOAD_FORMAT and (workers := _workers_of_host(arguments)) > 1:
+        config.model_loader_extra_config = {"workers": workers, **config.model_loader_extra_config}
+
+
+def _workers_of_host(arguments: Any) -> int:
+    """Reads the engine's arguments, because a dense model's workers do not learn that there are
+    other data-parallel ranks. A number that is too high costs one wait."""
+    replica = arguments.tensor_parallel_size * arguments.pipeline_parallel_size
+    replicas = arguments.data_parallel_size
+    local = arguments.data_parallel_size_local or replicas
+    if arguments.data_parallel_rank is not None:  # Each rank is a server of its own.
+        local = 1
+    return int(min(replica * local, replica * replicas // arguments.nnodes, WORKERS_MAX))

@@ -13,6 +13,8 @@ from holdfast.engines.vllm.loader.tensor_reader import READ_AHEAD_BYTES
 from holdfast.errors import ConfigInvalid
 from holdfast_kvstore.settings.config_faults import config_faults
 
+WORKERS_MAX = 64
+
 
 class LoaderSettings(BaseModel):
     """How the weights are read. Unknown settings are refused.
@@ -31,6 +33,9 @@ class LoaderSettings(BaseModel):
     """Connections to each data node."""
     read_ahead_bytes: int = Field(default=READ_AHEAD_BYTES, ge=1 << 20, le=1 << 40)
     """The most bytes that a worker reads ahead of the model."""
+    workers: int = Field(default=1, ge=1, le=WORKERS_MAX)
+    """The number of workers on this host that load the model at the same time, and so fetch it
+    together. The plugin sets it from the engine's parallelism, unless the operator has."""
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Self:

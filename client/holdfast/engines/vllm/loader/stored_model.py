@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Self
 
 from holdfast import Cluster, Entry, PinnedFile, Volume
-from holdfast.engines.vllm.loader.header import Header, read_header
+from holdfast.engines.vllm.loader.header import CHUNK_BYTES, Header, read_header
 from holdfast.engines.vllm.loader.url import ModelUrl
 from holdfast.errors import (
     ConditionFailed,
@@ -49,9 +49,10 @@ class StoredModel:
 
     def __init__(self, cluster: Cluster, url: ModelUrl) -> None:
         self.volume: Volume = cluster.volume(url.volume)
-        self._cluster = cluster
+        self.cluster = cluster
         self._url = url
         self._headers: dict[str, Header] = {}
+        self._folder: Path | None = None
         self.files: dict[str, PinnedFile[Entry]] = {}
         """The pinned files by their paths within the directory, sorted bytewise."""
         with ExitStack() as pins:
@@ -80,7 +81,13 @@ class StoredModel:
     def header(self, name: str) -> Header:
         """Returns the header of a safetensors file. See `read_header` for its errors."""
         if name not in self._headers:
-            self._headers[name] = read_header(self.files[name], self._url.directory + name)
+            file, url = self.files[name], self._url.directory + name
+            # Each read of a volume fetches whole chunks, so the local copy is preferred.
+            if self._folder is not None:
+                start = (self._folder / name).read_bytes()
+            else:
+                start = file.read(0, CHUNK_BYTES)
+            self._headers[name] = read_header(file, url, start)
         return self._headers[name]
 
     def check_complete(self) -> None:
@@ -107,7 +114,7 @@ class StoredModel:
 
         A writer may have been half-way through replacing the files when they were pinned.
         """
-        StoredModel(self._cluster, self.url).close()
+        StoredModel(self.cluster, self.url).close()
 
     def local_copy(self, root: Path) -> Path:
         """Returns a folder below `root` from which an engine can read everything but the weights.
@@ -116,8 +123,12 @@ class StoredModel:
         files it has only the headers, from which vLLM learns about tied and quantized tensors.
         """
         folder = root / self.version
-        if folder.is_dir():
-            return folder
+        if not folder.is_dir():
+            self._copy(root, folder)
+        self._folder = folder
+        return folder
+
+    def _copy(self, root: Path, folder: Path) -> None:
         whole = [name for name in self.files if self._is_copied_whole(name)]
         if sum(self.files[name].info.size for name in whole) > _LOCAL_BYTES_MAX:
             raise InvalidArgument(
@@ -135,7 +146,6 @@ class StoredModel:
             except OSError:
                 if not folder.is_dir():  # Another process may have created it first.
                     raise
-        return folder
 
     def close(self) -> None:
         self._pins.close()

@@ -6,13 +6,15 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from holdfast.engines.vllm.loader.header import TensorInfo
+from holdfast import HostShare
+from holdfast.engines.vllm.loader.header import CHUNK_BYTES, TensorInfo
 from holdfast.engines.vllm.loader.stored_model import StoredModel
 from holdfast.errors import HoldfastError
 
@@ -20,9 +22,9 @@ Bytes = NDArray[np.uint8]
 
 READ_AHEAD_BYTES = 256 << 20
 _READERS = 4
+_LAG_S = 10.0
+"""How long a worker keeps bytes for the others, which may still be building their model."""
 _BATCH_BYTES = 32 << 20
-_CHUNK_BYTES = 1 << 20
-"""Reads are aligned to this chunk size, because whole chunks are read without a copy."""
 _COPIED_BYTES_MAX = 1 << 20
 """Smaller tensors are copied, so that a model that keeps one does not keep a whole buffer alive."""
 
@@ -33,14 +35,17 @@ class _Batch:
 
     file: str
     tensors: list[TensorInfo]
+    is_shared: bool
+    carried_bytes: int
+    """The leading bytes that are not fetched, because the batch before ends with them."""
 
     @property
     def start(self) -> int:
-        return self.tensors[0].start // _CHUNK_BYTES * _CHUNK_BYTES
+        return self.tensors[0].start // CHUNK_BYTES * CHUNK_BYTES
 
     @property
     def nbytes(self) -> int:
-        return -(-self.tensors[-1].end // _CHUNK_BYTES) * _CHUNK_BYTES - self.start
+        return -(-self.tensors[-1].end // CHUNK_BYTES) * CHUNK_BYTES - self.start
 
 
 class _BufferPool:
@@ -78,6 +83,8 @@ class TensorReader:
         read_ahead_bytes: The most that is being read or waits for the caller, unless a single
             tensor is larger.
         is_wanted: Takes a tensor's name. Tensors that are not wanted are not read.
+        workers: The number of this host's processes that read the model, and so fetch it together.
+        is_common: Takes a tensor's name, and returns whether all those processes want it.
     """
 
     def __init__(
@@ -86,19 +93,35 @@ class TensorReader:
         files: Sequence[str],
         read_ahead_bytes: int = READ_AHEAD_BYTES,
         is_wanted: Callable[[str], bool] = lambda name: True,
+        *,
+        workers: int = 1,
+        is_common: Callable[[str], bool] = lambda name: True,
     ) -> None:
         self._model = model
+        self._workers = workers
         self._read_ahead_bytes = read_ahead_bytes
         self._batch_bytes = min(_BATCH_BYTES, read_ahead_bytes // _READERS)
         self._batches: list[_Batch] = []
         self.nbytes = 0
         for file in files:
             wanted = [tensor for tensor in model.header(file).tensors if is_wanted(tensor.name)]
-            self._batches += _batches(file, wanted, self._batch_bytes)
+            # The batches of common tensors must not depend on what else this worker wants.
+            for is_shared in (True, False):
+                some = [it for it in wanted if is_shared == (workers > 1 and is_common(it.name))]
+                self._batches += _batches(file, some, self._batch_bytes, is_shared)
             self.nbytes += sum(tensor.nbytes for tensor in wanted)
 
     def __iter__(self) -> Iterator[tuple[TensorInfo, Bytes]]:
-        pool, waiting = _BufferPool(self._batch_bytes + 2 * _CHUNK_BYTES), deque(self._batches)
+        with ExitStack() as stack:
+            share = None
+            if self._workers > 1:
+                share = HostShare(self._model.cluster, self._workers, lag=_LAG_S)
+                stack.enter_context(share)
+            yield from self._tensors(share)
+        self._model.check_unchanged()
+
+    def _tensors(self, share: HostShare | None) -> Iterator[tuple[TensorInfo, Bytes]]:
+        pool, waiting = _BufferPool(self._batch_bytes + 2 * CHUNK_BYTES), deque(self._batches)
         running: deque[tuple[_Batch, Future[Bytes]]] = deque()
         readers = ThreadPoolExecutor(_READERS, "holdfast-weights")
 
@@ -106,26 +129,34 @@ class TensorReader:
             room = self._read_ahead_bytes - sum(batch.nbytes for batch, _ in running)
             while waiting and (waiting[0].nbytes <= room or not running):
                 batch = waiting.popleft()
-                running.append((batch, readers.submit(self._read, batch, pool.take(batch.nbytes))))
+                reading = readers.submit(self._read, batch, pool.take(batch.nbytes), share)
+                running.append((batch, reading))
                 room -= batch.nbytes
 
         try:
             read_ahead()
+            last_chunk = np.empty(0, np.uint8)
             while running:
                 # No timeout is needed, because the client's calls have deadlines.
                 batch, data = running[0][0], running.popleft()[1].result()
                 read_ahead()
+                data[: batch.carried_bytes] = last_chunk[: batch.carried_bytes]
+                last_chunk = data[-CHUNK_BYTES:].copy()
                 for tensor in batch.tensors:
                     yield tensor, _bytes_of(tensor, data, tensor.start - batch.start)
         finally:
             readers.shutdown(cancel_futures=True)
-        self._model.check_unchanged()
 
-    def _read(self, batch: _Batch, data: Bytes) -> Bytes:
+    def _read(self, batch: _Batch, data: Bytes, share: HostShare | None) -> Bytes:
+        file, offset = self._model.files[batch.file], batch.start + batch.carried_bytes
+        rest = data[batch.carried_bytes :]
         try:
-            # RDMA can write only to registered memory.
-            with self._model.volume.register(data) as region:
-                self._model.files[batch.file].read_into(region, batch.start)
+            if share is not None and batch.is_shared:
+                share.read_into(file, rest, offset)
+            elif len(rest):
+                # RDMA can write only to registered memory.
+                with self._model.volume.register(rest) as region:
+                    file.read_into(region, offset)
         except HoldfastError as error:
             error.add_note(f"while reading {self._model.url.directory}{batch.file}")
             raise
@@ -144,18 +175,22 @@ def as_torch(tensor: TensorInfo, data: Bytes) -> Any:
     return torch.from_numpy(data).view(dtype).reshape(shape)
 
 
-def _batches(file: str, tensors: Sequence[TensorInfo], batch_bytes: int) -> list[_Batch]:
+def _batches(
+    file: str, tensors: Sequence[TensorInfo], batch_bytes: int, is_shared: bool
+) -> list[_Batch]:
     batches: list[_Batch] = []
     for tensor in tensors:
         last = batches[-1].tensors if batches else None
         if (
             last
             and tensor.end - last[0].start <= batch_bytes
-            and tensor.start - last[-1].end < _CHUNK_BYTES
+            and tensor.start - last[-1].end < CHUNK_BYTES
         ):
             last.append(tensor)
         else:
-            batches.append(_Batch(file, [tensor]))
+            end = batches[-1].start + batches[-1].nbytes if batches else 0
+            carried_bytes = CHUNK_BYTES if tensor.start < end else 0
+            batches.append(_Batch(file, [tensor], is_shared, carried_bytes))
     return batches
 
 

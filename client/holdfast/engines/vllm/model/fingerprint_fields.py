@@ -93,7 +93,9 @@ def shard_of(
         label += f".c{context_rank}"
     pages = group if pages is None else pages
     writes = rank % replicas < kv_group.context_ranks
-    return KvShard(group, label, fields, block_bytes, writes, pages)
+    on_host = getattr(parallel, "local_world_size", size)
+    readers = max(1, min(replicas, on_host) // kv_group.context_ranks)
+    return KvShard(group, label, fields, block_bytes, writes, pages, readers=readers)
 
 
 def _spec_name(spec: Any, kind: str) -> str:

@@ -85,6 +85,8 @@ class KvShard:
     """The number of stored blocks into which each of the engine's blocks is split."""
     cut: tuple[KvShard, ...] = ()
     """Alternative shards that store the same data in smaller parts, if its blocks are large."""
+    readers: int = 1
+    """The number of this host's workers that hold the shard, and so fetch it together."""
 
     @property
     def identity(self) -> str:

@@ -51,7 +51,14 @@ def with_parts(shard: KvShard, pages: dict[int, list[Page]], *, is_divisible: bo
         fields = {**shard.fields, "parts": [index, len(parts), part_bytes]}
         label = f"{shard.label}.p{index}"
         cut.append(
-            KvShard(shard.group, label, fields, part_bytes, shard.writes, number, len(parts))
+            replace(
+                shard,
+                label=label,
+                fields=fields,
+                block_bytes=part_bytes,
+                pages=number,
+                parts=len(parts),
+            )
         )
     return replace(shard, cut=tuple(cut))
 

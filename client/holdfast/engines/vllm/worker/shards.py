@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from holdfast.engines._core.connection import Connection
@@ -95,6 +95,8 @@ def open_shards(
             each.group, list(each.specs), vllm_config, layout, caches, stored_bytes(each.pages),
             list(each.specs.values()), rank.number, each.canary, each.heads, number,
         )  # fmt: skip
+        if settings.gpu_direct:  # Each rank's NIC then writes to its GPU, past the host's memory.
+            whole = replace(whole, readers=1)
         is_divisible = all(map(holds_plain_numbers, each.specs.values()))
         shards.append(with_parts(whole, pages, is_divisible=is_divisible))
     return caches.memory(pages, settings, connection.counters, connection.log), shards
