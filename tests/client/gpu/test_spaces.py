@@ -105,6 +105,17 @@ def test_any_array_is_passed_without_a_region(space, cupy, kind):
     assert np.array_equal(cupy.asnumpy(memory), VALUES)
 
 
+def test_ranks_that_share_a_get_fetch_it_once(client, stored, cupy, gpu):
+    before = client.stats()["bytes_read"]
+    with holdfast.HostShare(client, 1, lag=WAIT_S) as one, holdfast.HostShare(client, 1) as two:
+        for share in (one, two):
+            array = zeros(cupy)
+            with gpu.register(array, BLOCK_BYTES) as region:
+                assert share.get(stored, KEYS, region.blocks()).result().all_hit
+            assert np.array_equal(cupy.asnumpy(array), VALUES)
+    assert client.stats()["bytes_read"] - before == VALUES.nbytes
+
+
 def test_pages_in_several_arrays_are_gathered_and_scattered(space, cupy, gpu):
     halves = VALUES.reshape(COUNT, 2, 4, -1).transpose(1, 2, 0, 3)
     layers = [cupy.asarray(half) for half in halves]

@@ -88,6 +88,18 @@ def test_tensors_stay_valid_for_as_long_as_they_are_kept(model, opened, read_ahe
     assert reader.nbytes == sum(map(len, kept.values()))
 
 
+def test_each_chunk_is_fetched_once_beside_a_local_copy(client, model, opened, tmp_path):
+    with opened() as stored:
+        stored.local_copy(tmp_path)
+    before = client.stats()["bytes_read"]
+    with opened() as stored:
+        stored.local_copy(tmp_path)
+        read = {it.name: data.tobytes() for it, data in TensorReader(stored, SHARDS, MIB)}
+        size = sum(stored.files[shard].info.size for shard in SHARDS)
+    assert read == bytes_of(*SHARDS)
+    assert size <= client.stats()["bytes_read"] - before <= 1.1 * size
+
+
 def test_only_the_wanted_tensors_are_yielded(model, opened):
     with opened() as stored:
         reader = TensorReader(stored, SHARDS, is_wanted=lambda name: name.endswith("two"))

@@ -7,6 +7,8 @@ import itertools
 import logging
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -362,6 +364,33 @@ def test_ranks_of_an_mla_model_whose_pages_differ_share_nothing(make: Make) -> N
     )
     assert first.save("kv", keys, pool.slots([0]), 0) == [True]
     assert (first.match_prefix(keys, []).pages, second.match_prefix(keys, []).pages) == (1, 0)
+
+
+@pytest.mark.parametrize("head_replicas", [1, 2])
+def test_ranks_that_hold_the_same_pages_store_and_fetch_them_once(
+    make: Make, monkeypatch: pytest.MonkeyPatch, head_replicas: int
+) -> None:
+    """Without replicated heads the model has MLA, whose pages all four ranks hold."""
+    monkeypatch.setitem(holdfast.HostShare.__init__.__kwdefaults__, "lag", WAIT_S)
+    pool_of = mla_pool if head_replicas == 1 else partial(mha_pool, head_num=1)
+    holders = [0, 0, 0, 0] if head_replicas == 1 else [0, 0, 2, 2]
+    pools, keys = [pool_of(seed=rank) for rank in range(4)], page_keys(2)
+    told = {
+        "settings": {"weights_id": f"replicas-{head_replicas}"},
+        "engine": replace(ENGINE, head_replicas=head_replicas),
+    }
+    ranks = [
+        make(pool, config=Config(tp_rank=rank, tp_size=4, is_mla_model=head_replicas == 1), **told)
+        for rank, pool in enumerate(pools)
+    ]
+    for rank, pool in list(zip(ranks, pools, strict=True))[::-1]:
+        assert rank.save("kv", keys, pool.slots([0, 1]), 0) == [True, True]
+    for rank, pool, holder in zip(ranks, pools, holders, strict=True):
+        assert rank.load("kv", keys, pool.slots([2, 3])) == [True, True]
+        assert pool.page_bytes(3) == pools[holder].page_bytes(1)
+    stats = [rank._connection._cluster.stats() for rank in ranks]
+    stored_bytes = len(set(holders)) * len(keys) * len(pools[0].page_bytes(0))
+    assert sum(it["bytes_read"] for it in stats) == stored_bytes
 
 
 def test_transfers_are_told_once_with_their_speeds(make: Make) -> None:

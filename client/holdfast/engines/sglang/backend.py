@@ -28,6 +28,7 @@ from holdfast.engines.sglang.identity import (
     is_writer,
     label_of,
     pool_fields,
+    replicas_of,
 )
 from holdfast.engines.sglang.page_layout import Numbers, layout_of_flat_page, layout_of_pool
 from holdfast.engines.sglang.page_store import HostPages, PageStore
@@ -168,9 +169,11 @@ class Backend:
         layout = layout_of_pool(pool, as_indices)
         pages = HostPages(layout, CLOSE_S)
         self._connection.will_use(pages.regions)
-        fields = {**self._engine.fields, **pool_fields(name, pool, layout, self._config)}
+        engine, config = self._engine, self._config
+        fields = {**engine.fields, **pool_fields(name, pool, layout, config, engine.head_replicas)}
+        readers = engine.on_host(replicas_of(name, pool, config, engine.head_replicas))
         label = label_of(fields)
-        opening = Opening(self._connection, label, fields, self._slow, pages.part_bytes)
+        opening = Opening(self._connection, label, fields, self._slow, pages.part_bytes, readers)
         self._log.info(
             "pool %s: %d pages of %d tokens, %d bytes each, in %d blocks", name, layout.pages,
             layout.page_tokens, layout.page_bytes, pages.parts,
@@ -179,7 +182,7 @@ class Backend:
             self._connection,
             opening,
             pages,
-            writes=is_writer(name, pool, self._config),
+            writes=is_writer(name, pool, config, engine.head_replicas),
             start_wait_s=self._settings.start_wait_ms / 1000,
         )
 

@@ -36,6 +36,13 @@ class Engine:
     arguments: Mapping[str, Any] = field(default_factory=dict)
     """The server arguments that were given and differ from their defaults."""
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
+    head_replicas: int = 1
+    """The number of neighbouring ranks that certainly hold the same KV head in every layer."""
+
+    def on_host(self, replicas: int) -> int:
+        """Returns how many of `replicas` neighbouring ranks run on one host."""
+        ranks = self.arguments.get("tp_size", replicas) * self.arguments.get("pp_size", 1)
+        return int(max(1, min(replicas, ranks // self.arguments.get("nnodes", 1))))
 
     @property
     def fields(self) -> Fields:

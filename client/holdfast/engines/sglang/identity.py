@@ -15,6 +15,8 @@ from holdfast.errors import ConfigInvalid
 PAGE_FORM = 1
 """The version of how a page's pieces are joined into blocks. Changing it creates new spaces."""
 _SIZES = ("head_num", "head_dim", "v_head_dim", "kv_lora_rank", "qk_rope_head_dim", "kv_cache_dim")
+_ATTENTION = ("kv", "swa")
+"""The pools that hold the keys and values of the target model's attention layers."""
 _STATE = "mamba"
 """The name of the pool of Mamba states, which is sharded over ranks for every model."""
 
@@ -29,7 +31,7 @@ def check_keys(config: Any) -> None:
         )
 
 
-def shard_fields(pool_name: str, pool: Any, config: Any) -> dict[str, Any]:
+def shard_fields(pool_name: str, pool: Any, config: Any, head_replicas: int = 1) -> dict[str, Any]:
     """Returns the fields that say which KV shard a rank holds. `config` is HiCacheStorageConfig.
 
     The fields describe the content, so ranks with equal bytes get equal fields, whatever their
@@ -47,8 +49,9 @@ def shard_fields(pool_name: str, pool: Any, config: Any) -> dict[str, Any]:
     if is_replicated(pool_name, pool, config):
         fields["heads"] = "all"
     elif heads is not None:
-        first = config.tp_rank * int(heads)
-        fields["heads"] = [first, first + int(heads), config.tp_size * int(heads)]
+        replicas = replicas_of(pool_name, pool, config, head_replicas)
+        first = config.tp_rank // replicas * int(heads)
+        fields["heads"] = [first, first + int(heads), config.tp_size // replicas * int(heads)]
     else:
         fields["part"] = [config.tp_rank, config.tp_size]
     if getattr(config, "pp_size", 1) > 1:
@@ -68,19 +71,28 @@ def is_replicated(pool_name: str, pool: Any, config: Any) -> bool:
     )
 
 
+def replicas_of(pool_name: str, pool: Any, config: Any, head_replicas: int) -> int:
+    """Returns how many neighbouring ranks hold the same pages. See `Engine.head_replicas`."""
+    if is_replicated(pool_name, pool, config):
+        return int(config.tp_size)
+    return head_replicas if pool_name in _ATTENTION and getattr(pool, "head_num", 0) == 1 else 1
+
+
 def is_first_rank(config: Any) -> bool:
     """Returns whether this rank is the first of those that serve a request together."""
     return not any(getattr(config, name, 0) for name in ("tp_rank", "pp_rank", "attn_cp_rank"))
 
 
-def is_writer(pool_name: str, pool: Any, config: Any) -> bool:
+def is_writer(pool_name: str, pool: Any, config: Any, head_replicas: int = 1) -> bool:
     """Returns whether this rank stores the pool's pages. Only one rank stores replicated pages."""
     if not is_replicated(pool_name, pool, config):
-        return True
+        return not config.tp_rank % replicas_of(pool_name, pool, config, head_replicas)
     return bool(getattr(config, "is_storage_writer", config.tp_rank == 0))
 
 
-def pool_fields(pool_name: str, pool: Any, layout: PageLayout, config: Any) -> Fields:
+def pool_fields(
+    pool_name: str, pool: Any, layout: PageLayout, config: Any, head_replicas: int = 1
+) -> Fields:
     """Returns all of a pool's fingerprint fields, except for those of the weights."""
     sizes = itertools.groupby(piece.nbytes for piece in layout.pieces)
     pieces: list[list[FieldValue]] = [[size, len(list(run))] for size, run in sizes]
@@ -95,7 +107,7 @@ def pool_fields(pool_name: str, pool: Any, layout: PageLayout, config: Any) -> F
         "pieces": pieces,
         **{name: int(getattr(pool, name)) for name in _SIZES if getattr(pool, name, None)},
         **_number_formats(pool, config),
-        **shard_fields(pool_name, pool, config),
+        **shard_fields(pool_name, pool, config, head_replicas),
     }
 
 

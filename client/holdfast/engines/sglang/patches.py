@@ -1,4 +1,4 @@
-"""Every patch of SGLang, and the one search of the call stack for its scheduler.
+"""Every patch of SGLang, and the search of the call stack for its scheduler.
 
 SGLang does not notify storage backends of weight updates, but pages of new weights must not be
 stored under the old weights' keys. This module therefore wraps the methods that update weights. If
@@ -105,8 +105,7 @@ def watch_updates(settings: SglangSettings) -> WeightTracker:
     first call, and neither `weights` nor `weights_id` is set."""
     global _observer
     if _observer is None:
-        # Do not import the scheduler, which needs GPU libraries. A server has imported it already.
-        kind = getattr(sys.modules.get("sglang.srt.managers.scheduler"), "Scheduler", None)
+        kind = _scheduler_class()
         running = kind is not None and hasattr(caller_of(kind), "weight_updater")
         if running and settings.weights is None and settings.weights_id is None:
             raise ConfigInvalid(
@@ -117,6 +116,17 @@ def watch_updates(settings: SglangSettings) -> WeightTracker:
         _observer = _Observer(kind)
     _observer.shares = settings.share_after_reset
     return _observer.tracker
+
+
+def calling_scheduler() -> Any:
+    """Returns the scheduler that is building the backend, or None."""
+    kind = _scheduler_class()
+    return kind and caller_of(kind)
+
+
+def _scheduler_class() -> type | None:
+    # Do not import the scheduler, which needs GPU libraries. A server has imported it already.
+    return getattr(sys.modules.get("sglang.srt.managers.scheduler"), "Scheduler", None)
 
 
 def _wrap(owner: type, name: str, around: Callable[[Any, Callable[[], Any]], Any]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable
 from typing import Any
@@ -17,6 +18,7 @@ from sglang.srt.runtime_context import (
 )
 
 from holdfast.engines._identity.file_watch import process_start_ns
+from holdfast.engines._identity.replicas import replicas_by_layer
 from holdfast.engines.sglang.engine import Engine, WeightsInUse
 
 _NAMES = ("model_path", "revision", "kv_cache_dtype", "dtype", "quantization", "load_format",
@@ -43,6 +45,20 @@ def running_engine() -> Engine:
         arguments=changed_fields(_value(get_context, "server_args")),
         environment=os.environ,
     )
+
+
+def head_replicas(scheduler: Any, tp_size: int) -> int:
+    """Returns `Engine.head_replicas` from the model of `scheduler`, which may be None. A draft
+    model's heads may be in the same pages, and need not be replicated."""
+    runner = getattr(getattr(scheduler, "tp_worker", None), "model_runner", None)
+    if runner is None or _value(get_spec, "speculative_algorithm"):
+        return 1
+    from sglang.srt.layers.radix_attention import RadixAttention
+
+    modules = runner.model.named_modules()
+    layers = {name: it for name, it in modules if isinstance(it, RadixAttention)}
+    found = replicas_by_layer([runner.model], layers, tp_size)
+    return math.gcd(*(found.get(name, 1) for name in layers)) or 1
 
 
 def changed_fields(record: Any) -> dict[str, Any]:

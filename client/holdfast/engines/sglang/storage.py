@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import uuid
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -21,8 +22,13 @@ from sglang.srt.observability.metrics_collector import StorageMetrics
 from holdfast.engines.sglang.arguments import is_known_pool, unproven_settings
 from holdfast.engines.sglang.backend import Backend, RestorablePrefix, Transfer
 from holdfast.engines.sglang.page_layout import Numbers
-from holdfast.engines.sglang.patches import watch_updates
-from holdfast.engines.sglang.running import changed_fields, running_engine, weights_in_use
+from holdfast.engines.sglang.patches import calling_scheduler, watch_updates
+from holdfast.engines.sglang.running import (
+    changed_fields,
+    head_replicas,
+    running_engine,
+    weights_in_use,
+)
 from holdfast.engines.sglang.settings import SglangSettings
 
 _KV = "kv"
@@ -43,7 +49,8 @@ class HoldfastStorage(HiCacheStorage):
         self, storage_config: HiCacheStorageConfig, options: dict[str, Any] | None = None
     ) -> None:
         settings = SglangSettings.of_extra_config(storage_config.extra_config)
-        engine = running_engine()
+        replicas = head_replicas(calling_scheduler(), storage_config.tp_size)
+        engine = replace(running_engine(), head_replicas=replicas)
         self.backend = Backend(
             settings,
             storage_config,

@@ -15,6 +15,8 @@ from unittest import mock
 
 import torch
 from sglang.srt.environ import envs
+from sglang.srt.layers.linear import QKVParallelLinear
+from sglang.srt.layers.radix_attention import RadixAttention
 from sglang.srt.managers import io_struct
 from sglang.srt.managers.scheduler import Scheduler
 from sglang.srt.model_executor.model_runner_components.weight_updater import WeightUpdater
@@ -23,7 +25,7 @@ from sglang.srt.server_args import ServerArgs
 
 from holdfast.engines.sglang.arguments import FINGERPRINTED, REFUSED, VARIABLES
 from holdfast.engines.sglang.known_arguments import KNOWN
-from holdfast.engines.sglang.running import running_engine
+from holdfast.engines.sglang.running import head_replicas, running_engine
 from tests.engines.real.drivers.sglang_cache import PAGE, RESULT, fetch, open_cache, store
 
 PAGES = 4
@@ -139,6 +141,24 @@ def settings_are_read() -> dict[str, Any]:
     }
 
 
+def replicas_are_found() -> dict[str, Any]:
+    """SGLang's own layers, built for four ranks, say how many ranks hold each KV head."""
+
+    def replicas(*kv_heads: int | None) -> int:
+        layers = torch.nn.ModuleList(torch.nn.Module() for _ in kv_heads)
+        for number, (layer, heads) in enumerate(zip(layers, kv_heads, strict=True)):
+            layer.attn = RadixAttention(2, 8, 1.0, 1, number)
+            if heads is not None:
+                layer.qkv_proj = QKVParallelLinear(64, 8, 8, heads)
+        runner = SimpleNamespace(model=layers)
+        return head_replicas(SimpleNamespace(tp_worker=SimpleNamespace(model_runner=runner)), 4)
+
+    group = SimpleNamespace(world_size=4, rank_in_group=3)
+    with get_parallel().override(tp_group=group, tp_size=4, tp_rank=3):
+        found = [replicas(1), replicas(2, 2), replicas(1, 2), replicas(4), replicas(1, None)]
+    return {"ranks with the same KV head": (found, [4, 2, 2, 1, 1])}
+
+
 def settings_are_listed() -> dict[str, Any]:
     """The lists of settings match this version of SGLang."""
     names = {name for name in ServerArgs.__struct_fields__ if not name.startswith("_")}
@@ -162,6 +182,7 @@ def main() -> None:
         checks = {"a late attach is refused": (late_attach_is_refused(asked), True)}
         with get_parallel().override(tp_group=group):
             checks |= updates(asked) | settings_are_read() | settings_are_listed()
+        checks |= replicas_are_found()
         torch.distributed.destroy_process_group()
     sys.stdout.write(RESULT + json.dumps(checks) + "\n")
 

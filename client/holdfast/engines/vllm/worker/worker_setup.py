@@ -7,7 +7,7 @@ from typing import Any
 import torch
 from vllm.distributed import get_tensor_model_parallel_rank
 
-from holdfast.engines.vllm.model.heads import replicas_by_layer
+from holdfast.engines._identity.replicas import replicas_by_layer
 from holdfast.engines.vllm.model.worker_models import models_of
 from holdfast.engines.vllm.worker.shards import LayerCaches, Rank
 from holdfast.engines.vllm.worker.tensors import KvTensors
