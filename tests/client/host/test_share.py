@@ -132,7 +132,7 @@ def test_nothing_is_written_after_the_end_of_a_get(flash_cluster, member, end):
         pending.add_done_callback(lambda _: ended.set())
         pending.cancel() if end == "cancel" else first.share.close()
         assert ended.is_set() and pending.result().count_of(Status.CANCELLED) == BLOCKS
-        first.region.close(0)
+        first.region.close()
     member().fetched_blocks()
     assert not first.place.any()
 

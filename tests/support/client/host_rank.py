@@ -28,7 +28,11 @@ class Rank:
     """The parent's end. Each response has the bytes that the rank has `fetched` for it."""
 
     def __init__(self, local):
-        reach = {"ADDRESS": local.address, "TENANT": local.tenant, "KEY": local.key}
+        reach = {
+            "ADDRESS": local.address,
+            "TENANT": local.tenant,
+        }
+        reach["KEY"] = f"file:{local.directory / 'tenant.key'}"
         self.process = subprocess.Popen(
             [sys.executable, "-m", __name__],
             stdin=subprocess.PIPE,
