@@ -10,11 +10,15 @@ from pathlib import Path
 
 from rich.console import Console
 
-from bench.engines import decode, first_token, pinned_model
+from bench.engines import decode, first_token, handover, pinned_model
 from bench.engines.bed import Bed, bed, facts
 from bench.engines.resident import PYTHON, ROOT
 from bench.figure import Figure
+from bench.peers.isolation import enter_private_namespaces
 from bench.report import machine, print_table, write_json
+
+_HANDOVER = "handover"
+"""The suite that has engines and a cluster of its own, behind a limited link."""
 
 
 def suites(quick: bool, plots: Path) -> dict[str, Callable[[Bed], list[Figure]]]:
@@ -34,17 +38,26 @@ def main() -> int:
         return 2
     console = Console(soft_wrap=True, width=None if sys.stdout.isatty() else 200)
     chosen = suites(options.quick, options.out.parent)
+    names = options.only or [*chosen, _HANDOVER]
+    if _HANDOVER in names:
+        enter_private_namespaces()
     about, began = machine(), time.monotonic()
     told = {"model": pinned_model.facts(), "engines": facts(options.load, options.transport)}
     told["seed"] = {"prompts": options.seed}
     figures: list[Figure] = []
     options.directory.mkdir(parents=True, exist_ok=True)
-    console.print(f"prompts of seed {options.seed}; starting two engines ...", highlight=False)
-    with bed(options.directory, options.load, options.transport, options.seed) as here:
-        for name in options.only or chosen:
-            console.print(f"measuring {name} ...", highlight=False)
-            figures.extend(chosen[name](here))
-            write_json(options.out, figures, about, told)
+    if on_bed := [name for name in names if name in chosen]:
+        console.print(f"prompts of seed {options.seed}; starting two engines ...", highlight=False)
+        with bed(options.directory, options.load, options.transport, options.seed) as here:
+            for name in on_bed:
+                console.print(f"measuring {name} ...", highlight=False)
+                figures.extend(chosen[name](here))
+                write_json(options.out, figures, about, told)
+    if _HANDOVER in names:
+        console.print(f"measuring {_HANDOVER} ...", highlight=False)
+        prompts = 20 if options.quick else 200
+        figures.extend(handover.measure(options.directory.absolute(), prompts, options.seed))
+        write_json(options.out, figures, about, told)
     print_table(figures, console)
     console.print(
         f"written to {options.out} after {time.monotonic() - began:.0f} s", highlight=False
@@ -59,7 +72,7 @@ def _options() -> argparse.Namespace:
         "--only",
         action="append",
         metavar="SUITE",
-        choices=list(suites(True, Path())),
+        choices=[*suites(True, Path()), _HANDOVER],
         help="just this suite",
     )
     parser.add_argument("--load", choices=["async", "sync"], default="async",

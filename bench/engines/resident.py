@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -66,27 +65,30 @@ class Answer:
         return int(self.grown.get("vllm:prefix_cache_hits_total", 0))
 
 
+def start_driver(driver: Path, request: Mapping[str, object], log: Path) -> Driven:
+    """Starts a driver in vLLM's environment and in the folder of `log`, and sends it `request`."""
+    with log.open("wb") as out:
+        process = subprocess.Popen(
+            [PYTHON, "-u", driver],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=out,
+            cwd=log.parent,
+            env={**os.environ, **_ENVIRONMENT, "PATH": f"{PYTHON.parent}:{os.environ['PATH']}"},
+            text=True,
+        )
+    driven = Driven(process, log)
+    driven.say(request)
+    return driven
+
+
 class Resident:
     """Speaks with bench/engines/driver.py. Everything raises DriverError when it ends."""
 
     def __init__(self, name: str, spec: EngineSpec, directory: Path) -> None:
         """Starts it; `wait_until_ready` before the first question. directory: for its log."""
         self.name = name
-        log = directory / f"{name}.log"
-        with log.open("wb") as out:
-            process = subprocess.Popen(
-                [PYTHON, "-u", _DRIVER],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=out,
-                cwd=directory,
-                env={**os.environ, **_ENVIRONMENT, "PATH": f"{PYTHON.parent}:{os.environ['PATH']}"},
-                text=True,
-            )
-        assert process.stdin is not None
-        process.stdin.write(json.dumps({"spec": spec.arguments()}) + "\n")
-        process.stdin.flush()
-        self._driven = Driven(process, log)
+        self._driven = start_driver(_DRIVER, {"spec": spec.arguments()}, directory / f"{name}.log")
 
     def wait_until_ready(self) -> None:
         """Until it is up."""

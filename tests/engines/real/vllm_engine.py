@@ -35,6 +35,7 @@ class EngineSpec:
     """Longest prompt with its output."""
     workers: int = 1
     dtype: str = "float32"
+    role: str = "kv_both"
 
     def arguments(self) -> dict[str, Any]:
         """Keyword arguments of `vllm.LLM`."""
@@ -54,7 +55,7 @@ class EngineSpec:
             "disable_log_stats": False,
         }
         if self.kv is not None:
-            found["kv_transfer_config"] = connector(self.kv)
+            found["kv_transfer_config"] = connector(self.kv) | {"kv_role": self.role}
         return found
 
 
@@ -113,7 +114,8 @@ class VllmEngine:
         self.spec = spec
         self._names = (f"g{number}" for number in itertools.count())
         self._unread: list[dict[str, Any]] = []
-        self._read("ready")
+        self.url: str = self._matching(lambda told: "ready" in told).get("url", "")
+        """Where it listens, if it is a server."""
 
     def rebuild(self, spec: EngineSpec) -> None:
         """Another engine in the place of this one, in the same process."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -10,12 +11,13 @@ from tests.engines.real.bed import Bed
 from tests.engines.real.row import Case, Row
 from tests.engines.real.stored_blocks import STORED_S, StoredBlocks
 from tests.engines.real.tiny_conv_model import make_conv_model
-from tests.engines.real.tiny_model import prompt
+from tests.engines.real.tiny_model import Shape, prompt
 from tests.engines.real.verdict import Verdict
 from tests.engines.real.vllm_engine import Counted, EngineSpec, Output, Prompt, VllmEngine
 
 WINDOW = 128
 WORKERS = 2
+_HEARTBEATS_S = 3.0
 _IS_OPEN = r"\(Worker_TP\d.* space \S+ is open"
 """What a worker's part of the connector says once it can store."""
 
@@ -69,13 +71,14 @@ def _other_size(bed: Bed, parallel: VllmEngine, stored: Sequence[Prompt]) -> Ite
 
 
 def replicated_head(bed: Bed) -> Iterator[Row]:
-    """Two workers hold the model's only KV head. It is stored once, as one worker stores it."""
+    """Two workers hold the model's only KV head. It is stored once, as one worker stores it, and
+    fetched once."""
     fleet = bed.fleet
     model = fleet.model("one-head", hidden=128)
     asked = [Prompt(prompt(405, 1000))]
     references = fleet.references(asked, model=model)
     spaces = len(bed.cluster.admin.list_spaces(bed.cluster.tenant))
-    engine = fleet.start("replicas", EngineSpec(model, fleet.kv(), workers=WORKERS))
+    engine = fleet.start("replicas", EngineSpec(model, fleet.kv(transport="tcp"), workers=WORKERS))
     _open_spaces(engine)
     before = _blocks_stored(bed)
     verdict = Verdict("vllm: replicas of a head store it once")
@@ -88,6 +91,32 @@ def replicated_head(bed: Bed) -> Iterator[Row]:
     added = len(bed.cluster.admin.list_spaces(bed.cluster.tenant)) - spaces
     verdict.equal("spaces of all three workers", added, 1)
     yield verdict.row()
+    verdict = Verdict("vllm: replicas of a head fetch it once")
+    engine.reset()
+    sent, counted = _bytes_sent(bed, 0), Counted(engine)
+    verdict.outputs(engine.generate(asked), references)
+    verdict.hits_of(counted, asked[0].hit_tokens)
+    stored = asked[0].hit_tokens * Shape(4, 128).kv_bytes_per_token(4)
+    ratio = (_bytes_sent(bed, sent + stored) - sent) / stored
+    verdict.saw(f"the data nodes sent {ratio:.2f} times the stored bytes")
+    verdict.holds("they sent at most 1.1 times", ratio <= 1.1)
+    yield verdict.row()
+
+
+def _bytes_sent(bed: Bed, least: int) -> int:
+    """Returns the bytes that the data nodes have sent, once their heartbeats have reported at least
+    `least` and then nothing new for a while."""
+    changed_at, last = 0.0, -1
+
+    def is_settled() -> bool:
+        nonlocal changed_at, last
+        sent = sum(node.load.bytes_out for node in bed.cluster.admin.list_nodes().nodes)
+        if sent != last:
+            changed_at, last = time.monotonic(), sent
+        return sent >= least and time.monotonic() - changed_at > _HEARTBEATS_S
+
+    wait_for("the nodes' counts of bytes", is_settled, STORED_S)
+    return last
 
 
 def _open_spaces(engine: VllmEngine) -> None:

@@ -65,7 +65,7 @@ class Server:
         }
         session = {"X-Session-ID": prompt["session"]} if prompt.get("session") else {}
         request = urllib.request.Request(
-            f"{self._url}/v1/completions",
+            f"{self.url}/v1/completions",
             json.dumps(body).encode(),
             {"Content-Type": "application/json", **session},
         )
@@ -100,11 +100,11 @@ class Server:
             self._process.kill()
 
     @property
-    def _url(self) -> str:
+    def url(self) -> str:
         return f"http://127.0.0.1:{self._port}"
 
     def _get(self, path: str) -> str:
-        with urllib.request.urlopen(self._url + path, timeout=ANSWER_S) as answer:
+        with urllib.request.urlopen(self.url + path, timeout=ANSWER_S) as answer:
             return str(answer.read().decode())
 
 
@@ -138,7 +138,7 @@ def main() -> None:
     server = Server(spec["model"], _arguments(spec))
     try:
         server.wait_until_ready()
-        tell({"ready": True})
+        tell({"ready": True, "url": server.url})
         for line in sys.stdin:
             request = json.loads(line)
             if request["do"] == "generate":
