@@ -153,8 +153,9 @@ def replicas_are_found() -> dict[str, Any]:
         runner = SimpleNamespace(model=layers)
         return head_replicas(SimpleNamespace(tp_worker=SimpleNamespace(model_runner=runner)), 4)
 
-    group = SimpleNamespace(world_size=4, rank_in_group=3)
-    with get_parallel().override(tp_group=group, tp_size=4, tp_rank=3):
+    group = SimpleNamespace(world_size=4, rank_in_group=0)
+    sizes = dict.fromkeys(("tp_size", "attn_tp_size", "moe_tp_size"), 4)
+    with get_parallel().override(tp_group=group, **sizes):
         found = [replicas(1), replicas(2, 2), replicas(1, 2), replicas(4), replicas(1, None)]
     return {"ranks with the same KV head": (found, [4, 2, 2, 1, 1])}
 

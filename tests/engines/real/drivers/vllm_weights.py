@@ -13,6 +13,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -118,9 +119,25 @@ def identities(engines: Engines) -> Checks:
     }
 
 
-def workers(engines: Engines, wanted: dict[str, list[int]]) -> Checks:
+def bytes_of_a_reload(worker: Any) -> int:
+    """Returns how many bytes the worker fetches when it loads its model again."""
+    fetched, close = [], holdfast.Cluster.close
+
+    def counted(cluster: holdfast.Cluster) -> None:
+        fetched.append(cluster.stats()["bytes_read"])
+        close(cluster)
+
+    with mock.patch.object(holdfast.Cluster, "close", counted):
+        worker.reload_weights()
+    return sum(fetched)
+
+
+def workers(engines: Engines, wanted: dict[str, list[int]], folders: dict[str, str]) -> Checks:
+    size = sum(it.stat().st_size for it in Path(folders["first"]).glob("model-*.safetensors"))
     with engines.running(FIRST, tensor_parallel_size=2) as llm:
         checks: Checks = {"two workers": (engines.tokens_of(llm), wanted["first"])}
+        ratio = sum(llm.collective_rpc(bytes_of_a_reload)) / size
+        checks[f"they fetch the model once, not {ratio:.2f} times"] = 1 <= ratio <= 1.1, True
         reload(llm, "holdfast://models@fixed/second")
         checks["reload from a snapshot"] = engines.tokens_of(llm), wanted["second"]
         checks["hosts that disagree"] = llm.collective_rpc(load_as_if_hosts_disagreed)[1]
@@ -254,7 +271,7 @@ def main() -> None:
         "dtypes": dtypes,
         "streamer": lambda: streamer(engines, wanted),
         "drafts": lambda: drafts(engines, wanted, folders),
-        "workers": lambda: workers(engines, wanted),
+        "workers": lambda: workers(engines, wanted, folders),
     }
     for name in request["parts"]:
         print(RESULT + json.dumps(parts[name]()), file=told, flush=True)
