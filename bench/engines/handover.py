@@ -63,7 +63,9 @@ def _serve(
     spec: EngineSpec, asked: list[Prompt], directory: Path
 ) -> tuple[Mapping[str, float], float]:
     """Returns the growth of the decoder's counters, and the seconds that the prompts took."""
-    request = {"spec": spec.arguments() | {"block_size": _BLOCK_TOKENS}}
+    # Without a process of its own for the worker, a server starts in two thirds of the time.
+    options = {"block_size": _BLOCK_TOKENS, "distributed_executor_backend": "uni"}
+    request = {"spec": spec.arguments() | options}
     with ExitStack() as stack:
         drivers = []
         for name in ("prefill", "decode"):

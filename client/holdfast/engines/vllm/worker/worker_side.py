@@ -191,9 +191,13 @@ class WorkerSide:
     # ------------------------------------------------------------------------ helpers
 
     def _open(self, spaces: SpaceNames) -> None:
+        def handle_of(shard: KvShard) -> SpaceHandle:
+            named = spaces[shard.identity]
+            return self._connection.open(*named, shard.block_bytes, readers=shard.readers)
+
         for group, shards in self._shards.items():
             self._handles[group] = [
-                (shard, self._connection.open(*spaces[shard.identity], shard.block_bytes))
+                (shard, handle_of(shard))
                 for whole in shards
                 for shard in ((whole,) if whole.identity in spaces else whole.cut)
             ]
