@@ -64,6 +64,7 @@ def engine_config(model, deployment, settings):
         ),
         parallel_config=Partial(
             tensor_parallel_size=deployment.ranks, world_size=deployment.ranks,
+            local_world_size=deployment.ranks,
             decode_context_parallel_size=deployment.context_ranks,
             cp_kv_cache_interleave_size=deployment.interleave,
             pipeline_parallel_size=1, prefill_context_parallel_size=1, data_parallel_size=1,

@@ -139,6 +139,7 @@ class Handovers:
         return handover.is_announced
 
     def may_wait(self, record: Record, now: float) -> bool:
+        """Whether the request's deadline is after `now`, and the cluster responds."""
         return now < record.arrived_at + self._wait_s and not self._connection.breaker.failing
 
     def waits(self, record: Record, hit: int, asked_at: float) -> bool:

@@ -134,7 +134,8 @@ class SchedulerSide:
         record = self._records.get(request.request_id)
         if record is None:
             return 0, False
-        record.clean.clear()  # The request has no blocks now.
+        record.scheduled = False  # vLLM asks only for a request that has no blocks.
+        record.clean.clear()
         if skips_reading(request):
             return 0, False
         if record.load_failed and record.offered is not None:
@@ -184,7 +185,6 @@ class SchedulerSide:
         kept = self.shared_loads.begin(request, computed, end) if self._asynchronous else {}
         blocks = self._hits.blocks(record, table, computed, end, kept)
         record.loading = tokens
-        record.scheduled = False
         self._loads.append(Load(request.request_id, tuple(blocks), adapter=record.adapter))
 
     def finished(self, request: EngineRequest, table: BlockTable) -> dict[str, Any] | None:
@@ -382,8 +382,10 @@ class SchedulerSide:
                 return computed
             self._ask(record)
         if record.lookup is None:
-            is_patient = handover is not None and self._handovers.may_wait(record, now)
-            is_early = is_patient or now - record.arrived_at < self._lookup_s
+            is_paired = record.is_prefill or self._handovers.is_expected(record)
+            is_early = now - record.arrived_at < self._lookup_s or (
+                is_paired and self._handovers.may_wait(record, now)
+            )
             return None if record.waits and is_early else computed
         end = self._hits.longest(record, record.lookup, computed)
         if end is None or self._handovers.waits(record, end, record.lookup.asked_at):

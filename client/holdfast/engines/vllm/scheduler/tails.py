@@ -137,6 +137,8 @@ class Tails:
             if it.kind == "state"
         ]
         record.saved_tail = tokens
+        if any(self._holds.is_null(state.block) for state in states):
+            return False
         if tokens % self._align == 0:
             self._saves.plan_states(record, states)
             return True
