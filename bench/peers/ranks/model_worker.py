@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import zlib
 from collections.abc import Callable
 from pathlib import Path
@@ -31,8 +32,9 @@ class _Worker:
 
 
 def holdfast_worker(_place: Place) -> _Worker:
-    """Reads as the load format `holdfast` does."""
-    return _Worker(from_volume)
+    """Reads as the load format `holdfast` does, each time on a host without a local copy."""
+    folders = (Path(f"assets-{load}") for load in itertools.count())
+    return _Worker(lambda **arguments: from_volume(**arguments, assets=next(folders)))
 
 
 def streamer_worker(place: Place) -> _Worker:

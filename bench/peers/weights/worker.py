@@ -12,14 +12,16 @@ import sys
 import time
 import zlib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 Tensors = Iterator[tuple[str, Any]]
 """Names, and arrays of bytes."""
 
 
-def from_volume(url: str, workers: int = 1) -> Tensors:
-    """As the load format `holdfast` reads, from a new connection on."""
+def from_volume(url: str, workers: int = 1, assets: Path | None = None) -> Tensors:
+    """As the load format `holdfast` reads, from a new connection on. `assets` is the folder for the
+    local copy that the workers of a host share."""
     from holdfast.engines.vllm.loader.settings import LoaderSettings
     from holdfast.engines.vllm.loader.stored_model import StoredModel
     from holdfast.engines.vllm.loader.tensor_reader import TensorReader
@@ -28,6 +30,8 @@ def from_volume(url: str, workers: int = 1) -> Tensors:
 
     settings = LoaderSettings(transport="tcp")
     with settings.connect() as cluster, StoredModel(cluster, ModelUrl.parse(url)) as model:
+        if assets is not None:
+            model.local_copy(assets)
         files = [name for name in model.files if name.endswith(SAFETENSORS)]
         for tensor, data in TensorReader(model, files, settings.read_ahead_bytes, workers=workers):
             yield tensor.name, data

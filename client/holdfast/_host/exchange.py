@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from threading import Lock, Thread
@@ -21,16 +22,19 @@ from holdfast.errors import Busy, Closed
 
 BUFFER_BYTES = 128 << 20
 PIECE_BYTES = 8 << 20
-FETCHING_BYTES_MAX = 32 << 20
-"""The most that a process fetches at once. The others claim the next pieces of a large read, which
-spreads it over their NICs and cores."""
-_FETCHES_MAX = 16
-_PIECES_MAX = 64
-"""The most pieces that a process offers, and the most that it waits for."""
+PIECE_BYTES_MAX = 32 << 20
+_WINDOW_BYTES = 24 << 20
+"""The most that a process waits for at once. Pieces in flight share the link and end together, so
+with more of them, the processes would begin to copy only when the link is already idle."""
+_FETCHING_BYTES_MAX = 16 << 20
+"""The most that a process fetches at once, which spreads a read over several NICs and cores."""
+_IN_FLIGHT_MAX = 16
+_OFFERS_MAX = 64
 _READS_MAX = 4_096
 _READS_AT_ONCE = 8
-_CLAIMS_MAX = 2
-"""A claim fails if another process has just made it, which the next look then shows."""
+_CLAIMS_MAX = 100
+_LISTEN_S = 0.001
+"""A claim fails if another process has just made it. That one then needs a moment to listen."""
 _ALIGN_BYTES = 4_096
 _POLL_S = 0.005
 """How often a read that has no room for its next piece checks whether another process has it."""
@@ -48,16 +52,17 @@ class Exchange:
         self._secret = secret
         self._buffer = buffer
         self._buffer_id = os.urandom(16)
-        self._readers = readers
+        self._readers = self._all_readers = readers
         self._hold_s = hold_s
         self._peers = PeerBuffers()
         self._offers: list[Offer] = []
         """In the order of their claims."""
-        self._links = 0
+        self._awaited: list[int] = []
+        """The size of each piece that has begun, and is not in its caller's memory yet."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()
         self._turns = asyncio.Semaphore(_READS_AT_ONCE)
-        self._fetchers = ThreadPoolExecutor(_FETCHES_MAX, "holdfast-host-fetch")
+        self._fetchers = ThreadPoolExecutor(_IN_FLIGHT_MAX, "holdfast-host-fetch")
         self._lock = Lock()
         self._reads: set[SharedRead[Any]] = set()
         self._is_closed = False
@@ -94,10 +99,8 @@ class Exchange:
         self._buffer.close()
 
     async def _linger(self) -> None:
-        """Fetches have deadlines and offers expire, so both waits end."""
         while any(it.is_needed(self._readers) for it in self._offers):
-            self._changed.clear()
-            await self._changed.wait()
+            await self._change()
         for offer in list(self._offers):
             self._drop(offer)
         await asyncio.gather(
@@ -125,23 +128,27 @@ class Exchange:
         """Starts waiting for a piece's owner, or becomes its owner once there is room."""
         piece = read.pieces[number]
         address, claims = Address(self._secret, piece.name), _CLAIMS_MAX
+
+        def start(obtaining: Coroutine[Any, Any, None], link: Link | None = None) -> None:
+            self._awaited.append(piece.nbytes)
+            task = group.create_task(obtaining)
+            task.add_done_callback(partial(self._release, piece.nbytes, link))
+
         with contextlib.suppress(OSError):  # Without descriptors, the piece is not shared.
             while claims:
-                if self._links < _PIECES_MAX:
-                    if (link := address.connect()) is not None:
-                        self._links += 1
-                        copying = group.create_task(self._copy(read, number, link))
-                        copying.add_done_callback(partial(self._release, link))
-                        return
-                    if (offset := self._room(piece.nbytes)) is not None:
-                        if (listener := address.claim()) is not None:
-                            offer, filling = self._fetch(read, number, offset)
-                            offer.listen(listener, address)
-                            group.create_task(_waited(filling))
-                            return
-                        claims -= 1
-                await self._change()
-        group.create_task(self._fetch_alone(read, number))
+                if not _fits(self._awaited, piece.nbytes, _WINDOW_BYTES):
+                    await self._change()
+                    continue
+                if (link := address.connect()) is not None:
+                    return start(self._copy(read, number, link), link)
+                if (offset := self._room(piece.nbytes)) is not None:
+                    if (listener := address.claim()) is not None:
+                        offer, filling = self._fetch(read, number, offset)
+                        offer.listen(listener, address)
+                        return start(_waited(filling))
+                    claims -= 1
+                await self._change(_POLL_S if offset is None else _LISTEN_S)
+        return start(self._fetch_alone(read, number))
 
     async def _copy(self, read: SharedRead[Any], number: int, link: Link) -> None:
         try:
@@ -158,15 +165,17 @@ class Exchange:
             await self._change()
         await _waited(self._fetch(read, number, offset)[1])
 
-    def _release(self, link: Link, _task: object) -> None:
-        link.close()
-        self._links -= 1
+    def _release(self, nbytes: int, link: Link | None, _task: object) -> None:
+        if link is not None:
+            link.close()
+        self._awaited.remove(nbytes)
         self._changed.set()
 
-    async def _change(self) -> None:
+    async def _change(self, timeout_s: float | None = None) -> None:
+        """Waits until a piece or an offer ends, or a reader leaves. All of these have deadlines."""
         self._changed.clear()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_POLL_S):
+            async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
 
     # ------------------------------------------------------------------------ offering
@@ -203,15 +212,18 @@ class Exchange:
     def _room(self, nbytes: int) -> int | None:
         """Returns the offset for a fetch that may start now. Pieces that nobody needs give way."""
         fetching = [it.nbytes for it in self._offers if not it.is_whole]
-        if len(fetching) == _FETCHES_MAX or sum(fetching) + nbytes > FETCHING_BYTES_MAX:
+        if not _fits(fetching, nbytes, _FETCHING_BYTES_MAX):
             return None
+        if self._all_readers:  # Memory that was used before is mapped and cached in every process.
+            for offer in [it for it in self._offers if not it.is_needed(self._all_readers)]:
+                self._drop(offer)
         while True:
             offset = 0
             for offer in sorted(self._offers, key=lambda it: it.offset):
                 if offer.offset - offset >= nbytes:
                     break
                 offset = -(-(offer.offset + offer.nbytes) // _ALIGN_BYTES) * _ALIGN_BYTES
-            if offset + nbytes <= self._buffer.nbytes and len(self._offers) < _PIECES_MAX:
+            if offset + nbytes <= self._buffer.nbytes and len(self._offers) < _OFFERS_MAX:
                 return offset
             spare = next((it for it in self._offers if not it.is_needed(self._readers)), None)
             if spare is None:
@@ -231,6 +243,11 @@ class Exchange:
         offer.withdraw()
         self._offers.remove(offer)
         self._changed.set()
+
+
+def _fits(sizes: list[int], nbytes: int, bytes_max: int) -> bool:
+    """Returns whether a piece may join those in flight. A large one goes alone."""
+    return not sizes or (len(sizes) < _IN_FLIGHT_MAX and sum(sizes) + nbytes <= bytes_max)
 
 
 async def _waited(task: asyncio.Task[None]) -> None:

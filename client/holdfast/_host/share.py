@@ -13,7 +13,7 @@ import numpy as np
 from holdfast._closing import Closing
 from holdfast._cluster import Cluster
 from holdfast._host.blocks import SharedGet
-from holdfast._host.exchange import BUFFER_BYTES, FETCHING_BYTES_MAX, PIECE_BYTES, Exchange
+from holdfast._host.exchange import BUFFER_BYTES, PIECE_BYTES, PIECE_BYTES_MAX, Exchange
 from holdfast._host.link import LINKS_MAX
 from holdfast._host.shared_read import Piece, SharedRead
 from holdfast._kv.device_calls import ArrayCall
@@ -41,9 +41,9 @@ class HostShare(Closing):
         share = holdfast.HostShare(cluster, processes=8)     # in each of the eight processes
         result = share.get(space, keys, segments).result()   # the same call in each
 
-    Each process fetches a part into 128 MiB of its own memory, from which the others copy it. Only
-    processes of one user and network namespace share, and only if they have the same key, or the
-    same role and token. If another process fails, this one fetches by itself.
+    Each process fetches a part into up to 128 MiB of its own memory, from which the others copy it.
+    Only processes of one user and container share, and only if they have the same key, or the same
+    role and token. If another process fails, this one fetches by itself.
 
     Args:
         cluster: The cluster object that has opened the spaces and files.
@@ -60,7 +60,7 @@ class HostShare(Closing):
         check_deadline("lag", lag)
         self._session = session = cluster._live()
         secret = _secret_of(cluster)
-        buffer = Region.allocated(BUFFER_BYTES, 1, session.timeouts.close_s)
+        buffer = Region.allocated(BUFFER_BYTES, 1, session.timeouts.close_s, prefault=False)
         if session.rdma is not None:
             session.rdma.register(buffer._native, wait=False)
         self._exchange = Exchange(secret, buffer, processes - 1, lag)
@@ -77,10 +77,10 @@ class HostShare(Closing):
                 or the memory is from `Region.on_device`.
         """
         self._check_own(space._session)
-        if space.block_bytes > FETCHING_BYTES_MAX:
+        if space.block_bytes > PIECE_BYTES_MAX:
             raise InvalidArgument(
                 f"the blocks of space {space.name!r} have {space.block_bytes} bytes, but only "
-                f"blocks of up to {FETCHING_BYTES_MAX} can be shared: use Space.get"
+                f"blocks of up to {PIECE_BYTES_MAX} can be shared: use Space.get"
             )
         call = space._calls.get(keys, segments, deadline)
         start = partial(SharedGet, self._exchange, space)

@@ -118,11 +118,17 @@ class Region(Closing):
 
     @classmethod
     def allocated(
-        cls, nbytes: int, block_bytes: int, close_s: float, numa_node: int | None = None
+        cls,
+        nbytes: int,
+        block_bytes: int,
+        close_s: float,
+        numa_node: int | None = None,
+        *,
+        prefault: bool = True,
     ) -> Region:
         """Allocates shared memory without a space. See `Space.allocate`."""
         check_integer("nbytes", nbytes, 1, _INT64_MAX)
-        sealed = SealedMemory(nbytes, numa_node)
+        sealed = SealedMemory(nbytes, numa_node, prefault=prefault)
         try:
             native = NativeRegion(sealed.map, descriptor=sealed.descriptor, descriptor_offset=0)
         except NativeError as error:

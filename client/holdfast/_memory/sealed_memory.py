@@ -22,13 +22,13 @@ _POPULATE_BYTES = 64 << 20
 
 
 class SealedMemory:
-    """A memfd of fixed size, mapped and prefaulted.
+    """A memfd of fixed size, mapped and by default prefaulted.
 
     The seals forbid shrinking and growing, so another process that maps the file never finds a page
     missing, even after the owner exits. Without F_SEAL_SHRINK, a truncation would raise SIGBUS.
     """
 
-    def __init__(self, nbytes: int, numa_node: int | None = None) -> None:
+    def __init__(self, nbytes: int, numa_node: int | None = None, *, prefault: bool = True) -> None:
         """Raises InvalidArgument for a size below 1, Unavailable when memory is short."""
         if nbytes < 1:
             raise InvalidArgument(f"cannot allocate {nbytes} bytes: the size must be at least 1")
@@ -41,7 +41,8 @@ class SealedMemory:
             self.map = mmap.mmap(self.descriptor, nbytes)
             if numa_node is not None:
                 self._prefer(numa_node)
-            self._populate()
+            if prefault:
+                self._populate()
         except OSError as error:
             self._close_descriptor()
             raise Unavailable(

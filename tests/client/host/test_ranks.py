@@ -52,12 +52,12 @@ def claims_of(rank):
 
 @contextmanager
 def claimed_by(rank, flash_cluster, prompt):
-    """Within it, `rank` is fetching all pieces of `prompt` from nodes that stand still."""
+    """Within it, `rank` fetches the first two pieces of `prompt` from nodes that stand still."""
     for node in flash_cluster.data_nodes:
         node.pause()
     try:
         rank.start("get", prompts=[prompt])
-        wait_for("the claims", lambda: len(claims_of(rank)) == 3, WAIT_S)
+        wait_for("the claims", lambda: len(claims_of(rank)) == 2, WAIT_S)
         yield
     finally:
         for node in flash_cluster.data_nodes:
@@ -87,8 +87,8 @@ def test_a_stalled_rank_causes_misses_and_the_pieces_of_a_dead_one_are_fetched_a
         together([owner, *three], "open", space=stored.name, processes=4, lag=WAIT_S)
         with claimed_by(owner, flash_cluster, ALL):
             owner.process.send_signal(signal.SIGSTOP)
-        missed = three[0].ask("get", prompts=[ALL], deadline=0.2)
-        assert missed["reasons"] == {"timed_out": BLOCKS}
+        missed = three[0].ask("get", prompts=[ALL[:16]], deadline=0.2)
+        assert missed["reasons"] == {"timed_out": 16}
         three[1].start("get", prompts=[ALL])
         address = min(claims_of(owner))
         wait_for("the wait", lambda: Path("/proc/net/unix").read_text().count(address) > 2, WAIT_S)

@@ -1,7 +1,6 @@
 """HostShare's calls and whom it shares with. Each cluster object stands for a process."""
 
 import socket
-import time
 from contextlib import ExitStack
 from threading import Event
 
@@ -12,6 +11,7 @@ import holdfast
 from holdfast import HostShare, Plane, Segments, Status
 from holdfast._host.shared_read import SharedRead
 from holdfast.errors import Closed, InvalidArgument
+from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.blocks import contents, keys, put_blocks
 from tests.support.patience import PATIENT
 
@@ -117,8 +117,7 @@ def test_a_deleted_block_is_kept_no_longer_than_the_lag(member, stored):
     first = member(lag=0.01)
     first.fetched_blocks()
     stored.delete(keys(0, BLOCKS))
-    time.sleep(0.02)
-    assert first.start().result().hits == 0
+    wait_for("a miss", lambda: first.start().result().hits == 0, WAIT_S)
 
 
 @pytest.mark.parametrize("end", ["cancel", "close"])

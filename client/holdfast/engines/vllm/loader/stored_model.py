@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
+import os
 import posixpath
 import re
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Self
@@ -34,6 +37,7 @@ _NUMBERED = re.compile(r"(.+)-\d+-of-(\d+)\.safetensors")
 _SMALL_FILE_BYTES = 64 << 20
 """The largest non-safetensors file that is copied. Larger ones hold weights in other formats."""
 _LOCAL_BYTES_MAX = 2 << 30
+_TURN_S, _TURN_POLL_S = 60.0, 0.01
 
 
 class StoredModel:
@@ -124,7 +128,10 @@ class StoredModel:
         """
         folder = root / self.version
         if not folder.is_dir():
-            self._copy(root, folder)
+            root.mkdir(parents=True, exist_ok=True)
+            with _turn_at(root):
+                if not folder.is_dir():
+                    self._copy(root, folder)
         self._folder = folder
         return folder
 
@@ -135,7 +142,6 @@ class StoredModel:
                 f"{self._url.directory} has more than {_LOCAL_BYTES_MAX >> 30} GiB of files beside "
                 "its weights: name a directory that holds only one model"
             )
-        root.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=".partial-", dir=root) as temporary:
             partial = Path(temporary, self.version)
             for name, file in self.files.items():
@@ -217,6 +223,26 @@ class StoredModel:
             raise Corrupt(
                 f"{self._url.directory}{index} is not an index with a weight_map: {error!r}"
             ) from None
+
+
+@contextmanager
+def _turn_at(root: Path) -> Iterator[None]:
+    """Waits while another worker makes a copy, which saves fetching the files again. Copies are
+    right without the lock too, so it goes on if the lock is stuck or unsupported."""
+    descriptor = os.open(root, os.O_RDONLY)
+    try:
+        for _ in range(int(_TURN_S / _TURN_POLL_S)):
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                time.sleep(_TURN_POLL_S)
+                continue
+            except OSError:
+                pass
+            break
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def _write_durably(path: Path, content: bytes) -> None:

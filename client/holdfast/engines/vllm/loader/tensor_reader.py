@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
+from threading import Lock
 from typing import Any
 
 import numpy as np
@@ -22,6 +23,8 @@ Bytes = NDArray[np.uint8]
 
 READ_AHEAD_BYTES = 256 << 20
 _READERS = 4
+_SHARING_READERS = 2
+"""A `HostShare` has less than one batch in flight, so more readers would only hold more buffers."""
 _LAG_S = 10.0
 """How long a worker keeps bytes for the others, which may still be building their model."""
 _BATCH_BYTES = 32 << 20
@@ -53,17 +56,19 @@ class _BufferPool:
 
     def __init__(self, bytes_min: int) -> None:
         self._bytes_min = bytes_min
+        self._lock = Lock()
         self._free: deque[Bytes] = deque(maxlen=2)
 
     def take(self, nbytes: int) -> Bytes:
-        """Returns an array of `nbytes`. Only one thread may call it; any may drop the arrays."""
-        while self._free:
-            buffer = self._free.popleft()
-            if nbytes <= len(buffer) <= 2 * max(nbytes, self._bytes_min):
-                break
-        else:
-            # Pages that are never touched take no memory.
-            buffer = np.empty(max(nbytes, self._bytes_min), np.uint8)
+        """Returns an array of `nbytes`. Any thread may call it, and any may drop the arrays."""
+        with self._lock:
+            while self._free:
+                buffer = self._free.popleft()
+                if nbytes <= len(buffer) <= 2 * max(nbytes, self._bytes_min):
+                    break
+            else:
+                # Pages that are never touched take no memory.
+                buffer = np.empty(max(nbytes, self._bytes_min), np.uint8)
         # Go through a memoryview, so that NumPy makes `array`, not `buffer`, the base of its
         # slices. The finalizer then runs only when all slices are gone.
         array = np.frombuffer(buffer.data[:nbytes], np.uint8)
@@ -123,14 +128,15 @@ class TensorReader:
     def _tensors(self, share: HostShare | None) -> Iterator[tuple[TensorInfo, Bytes]]:
         pool, waiting = _BufferPool(self._batch_bytes + 2 * CHUNK_BYTES), deque(self._batches)
         running: deque[tuple[_Batch, Future[Bytes]]] = deque()
-        readers = ThreadPoolExecutor(_READERS, "holdfast-weights")
+        readers = ThreadPoolExecutor(
+            _READERS if share is None else _SHARING_READERS, "holdfast-weights"
+        )
 
         def read_ahead() -> None:
             room = self._read_ahead_bytes - sum(batch.nbytes for batch, _ in running)
             while waiting and (waiting[0].nbytes <= room or not running):
                 batch = waiting.popleft()
-                reading = readers.submit(self._read, batch, pool.take(batch.nbytes), share)
-                running.append((batch, reading))
+                running.append((batch, readers.submit(self._read, batch, pool, share)))
                 room -= batch.nbytes
 
         try:
@@ -147,7 +153,8 @@ class TensorReader:
         finally:
             readers.shutdown(cancel_futures=True)
 
-    def _read(self, batch: _Batch, data: Bytes, share: HostShare | None) -> Bytes:
+    def _read(self, batch: _Batch, pool: _BufferPool, share: HostShare | None) -> Bytes:
+        data = pool.take(batch.nbytes)
         file, offset = self._model.files[batch.file], batch.start + batch.carried_bytes
         rest = data[batch.carried_bytes :]
         try:
