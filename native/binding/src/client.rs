@@ -87,9 +87,8 @@ impl Client {
         };
         // The standard hasher has random keys, so every client gets a different seed.
         let seed = RandomState::new().build_hasher().finish();
+        let (cluster, client) = (exactly("cluster", cluster)?, exactly("client", client)?);
         let config = ClientConfig {
-            cluster: exactly("cluster", cluster)?,
-            client: exactly("client", client)?,
             connections_per_node: lanes,
             spin_us,
             operations_max,
@@ -103,7 +102,7 @@ impl Client {
             transport,
             rdma,
             near_subnets: NearSubnets(near_subnets.unwrap_or_default()),
-            seed,
+            ..ClientConfig::new(cluster, client, seed)
         };
         let native = NativeClient::new(config).map_err(raised)?;
         Ok(Self { native })

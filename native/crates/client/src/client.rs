@@ -15,6 +15,7 @@ use crate::ops::kind::OperationKind;
 use crate::ops::operation::Call;
 use crate::runtime::driver::Shared;
 use crate::runtime::state::State;
+use crate::runtime::workers::Workers;
 use crate::stripe::buffers::Buffers;
 use crate::stripe::stripe_bytes;
 use crate::{ClientConfig, ClientError, ClusterMap, Keys, Segments, SegmentsError, SpaceOwners};
@@ -25,6 +26,7 @@ pub const KEYS_PER_CALL_MAX: usize = 16 * KEYS_PER_REQUEST_MAX as usize;
 /// The client of the data nodes. It routes batched calls by the cluster map, under deadlines.
 ///
 /// A thread that waits for an operation drives the I/O, and one background thread drives the rest.
+/// Worker threads share the bytes of large calls with them.
 /// A client can be shared between threads. In a forked child, every method fails with
 /// [`ClientError::Forked`]. After [`Client::close`], methods that start work or change settings
 /// fail with [`ClientError::Closed`].
@@ -177,7 +179,7 @@ impl Client {
             (None, _) => (None, Vec::new()),
         };
         let digests = match (rules, request.kind, &request.segments) {
-            (Some(_), OperationKind::Put, Some(segments)) => digests(segments)?,
+            (Some(_), OperationKind::Put, Some(segments)) => digests(segments, self.workers())?,
             _ => Vec::new(),
         };
         let durable = rules.map(|rules| DurableCall::new(rules, request.keys, digests));
@@ -263,9 +265,9 @@ impl Client {
         }
         drop(state);
         segments.acquire()?;
-        let checksums = (0..segments.blocks())
-            .map(|block| segments.checksum(block))
-            .collect();
+        let read_bytes = usize::from(!segments.is_on_device()) * segments.block_bytes();
+        let checksum = |block| segments.checksum(block);
+        let checksums = self.workers().map(segments.blocks(), read_bytes, checksum);
         segments.release();
         Ok(checksums)
     }
@@ -294,6 +296,10 @@ impl Client {
 
     pub(crate) fn buffers(&self) -> &Arc<Buffers> {
         &self.shared.buffers
+    }
+
+    pub(crate) fn workers(&self) -> &Arc<Workers> {
+        &self.shared.workers
     }
 
     pub(crate) fn keep_moving(&self) {

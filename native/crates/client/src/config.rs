@@ -3,6 +3,9 @@ use holdfast_quorum::Rules;
 
 use crate::{ClientError, NearSubnets};
 
+/// The most threads that a client uses by default. A host has a client for each of its GPUs.
+const THREADS_DEFAULT_MAX: usize = 8;
+
 /// Which transport the client asks nodes for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransportChoice {
@@ -25,6 +28,9 @@ pub struct ClientConfig {
     pub client: [u8; 16],
     /// The number of connections to each node, from 1 to 16.
     pub connections_per_node: usize,
+    /// The most threads that move, checksum or code the bytes of large calls at once, from 1 to 64.
+    /// It includes the thread that drives a call, so with 1 the client starts no worker.
+    pub threads: usize,
     /// How long a waiting thread polls before it blocks, in microseconds, at most 1,000,000. With
     /// `None`, it polls briefly, and only while small calls are answered quickly.
     pub spin_us: Option<u32>,
@@ -60,10 +66,12 @@ impl ClientConfig {
     /// Returns the default settings for the given cluster and client id.
     #[must_use]
     pub fn new(cluster: [u8; 16], client: [u8; 16], seed: u64) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             cluster,
             client,
             connections_per_node: 2,
+            threads: cores.min(THREADS_DEFAULT_MAX),
             spin_us: None,
             operations_max: 4096,
             bytes_in_flight_max: 4 << 30,
@@ -88,6 +96,7 @@ impl ClientConfig {
         let longest = u64::from(self.retry_backoff_ms_max);
         let rules = [
             ("lanes", self.connections_per_node as u64, 1, 16),
+            ("threads", self.threads as u64, 1, 64),
             ("spin_us", self.spin_us.map_or(0, u64::from), 0, 1_000_000),
             ("operations_max", self.operations_max as u64, 1, 1 << 20),
             ("bytes_in_flight_max", self.bytes_in_flight_max, 1, 1 << 50),

@@ -53,6 +53,7 @@ impl Client {
         stats.extend(state.pool.stats());
         stats.extend(state.stripes.stats());
         stats.extend(state.rdma.stats());
+        stats.extend(state.workers.stats());
         Ok(stats)
     }
 

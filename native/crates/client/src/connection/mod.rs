@@ -1,13 +1,14 @@
 //! One connection to a data node, with its queued and outstanding requests.
 //!
 //! A connection never blocks, and knows nothing of operations or other connections. It turns bytes
-//! into [`ConnectionEvent`]s. It touches the caller's memory only in [`Connection::receive`] and
-//! [`Connection::flush`].
+//! into [`ConnectionEvent`]s. It touches the caller's memory only in [`Connection::receive`],
+//! [`Connection::flush`] and [`Connection::move_bulk`].
 
 mod abandon;
 mod admission;
 mod backoff;
 mod binding;
+pub(crate) mod bulk;
 pub(crate) mod failure;
 pub(crate) mod interrupted;
 mod offers;
@@ -26,7 +27,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use holdfast_qos::DrainMeter;
+use holdfast_qos::{DrainMeter, SMALL_BYTES_MAX};
 use holdfast_transport::{LowWater, Mapping, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{
@@ -35,6 +36,7 @@ use holdfast_wire::{
 };
 
 use backoff::Backoff;
+use bulk::Bulk;
 pub(crate) use failure::ConnectionFailure;
 use offers::Offers;
 use queue_pair::QueuePair;
@@ -355,8 +357,12 @@ impl Connection {
     }
 
     /// Sends until the socket would block or about `budget` bytes have been sent.
-    pub(crate) fn flush(&mut self, budget: usize) -> Result<Flushed, ConnectionFailure> {
-        let flushed = self.sender.flush(&self.stream, budget)?;
+    pub(crate) fn flush(
+        &mut self,
+        budget: usize,
+        bulk: Bulk,
+    ) -> Result<Flushed, ConnectionFailure> {
+        let flushed = self.sender.flush(&self.stream, budget, bulk)?;
         for number in self.sender.take_sent() {
             if let Some(request) = self.find(number) {
                 request.stage = PutStage::Sent;
@@ -376,24 +382,23 @@ impl Connection {
     pub(crate) fn receive(
         &mut self,
         budget: usize,
+        bulk: Bulk,
         now: Instant,
         events: &mut Vec<ConnectionEvent>,
     ) -> Result<(), ConnectionFailure> {
         let mut left = budget;
         loop {
-            let may_read = self.readable && left > 0 && self.expects_input();
-            let next = sole_get(&self.requests);
+            let is_left = bulk.leaves(self.receiver.wanted_remaining());
+            let may_read = self.readable && left > 0 && self.expects_input() && !is_left;
+            let is_eager =
+                |get: &&Request| bulk == Bulk::Move || get.payload_bytes() <= SMALL_BYTES_MAX;
+            let next = sole_get(&self.requests).filter(is_eager);
             match self.receiver.step(&self.stream, may_read, next)? {
                 Step::Frame(frame) => self.on_frame(&frame, now, events)?,
                 Step::Finished(request) => self.finish(*request, Outcome::Answered, events),
                 Step::Moved(bytes, more) => {
                     left = left.saturating_sub(bytes);
-                    // A hang-up is reported only once, so keep reading until end of file.
-                    self.readable &= more || self.hung_up;
-                    if bytes > 0 {
-                        self.received_at = Some(now);
-                        self.bytes_received += bytes as u64;
-                    }
+                    self.note_read(bytes, more, now);
                 }
                 Step::Idle => break,
             }
@@ -401,6 +406,15 @@ impl Connection {
         let remaining = self.receiver.payload_remaining();
         self.low_water.follow(&self.stream, remaining);
         Ok(())
+    }
+
+    fn note_read(&mut self, bytes: usize, has_more: bool, now: Instant) {
+        // A hang-up is reported only once, so keep reading until end of file.
+        self.readable &= has_more || self.hung_up;
+        if bytes > 0 {
+            self.received_at = Some(now);
+            self.bytes_received += bytes as u64;
+        }
     }
 
     /// Whether the socket is worth reading: a response is due, or the node has hung up.

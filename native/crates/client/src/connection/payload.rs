@@ -41,7 +41,7 @@ pub(crate) fn line_up(
 ) -> usize {
     let mut room = PIECE_BYTES;
     for place in places {
-        let block = request.keys[place] as usize;
+        let block = request.block(place);
         while room > 0 && vectors.len() < PIECES_MAX {
             let Some((address, bytes)) = segments.next(block, &mut cursor, room) else {
                 break;
@@ -125,7 +125,7 @@ impl PayloadReceive {
     }
 
     fn end_block_if_whole(&mut self) {
-        if !self.segments.is_at_end(&self.cursor) {
+        if !self.cursor.is_at_end {
             return;
         }
         let Expected { at, answer } = self.blocks[self.at];
@@ -145,6 +145,6 @@ impl PayloadReceive {
 
     /// Returns the index in `segments` of the block that arrives at position `at`.
     fn block(&self, at: usize) -> usize {
-        self.request.keys[self.blocks[at].at] as usize
+        self.request.block(self.blocks[at].at)
     }
 }

@@ -53,7 +53,7 @@ impl Connection {
         let mut other = None;
         let mut others = sent.filter(|it| it.operation != request.operation);
         self.node_supports(FEATURE_FLASH)
-            && request.slot.is_none()
+            && !request.has_chunks()
             && others.all(|it| *other.get_or_insert(it.operation) == it.operation)
     }
 

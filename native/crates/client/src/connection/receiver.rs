@@ -124,6 +124,11 @@ impl Receiver {
         }
     }
 
+    /// The payload bytes that have yet to arrive in the caller's memory.
+    pub(crate) fn wanted_remaining(&self) -> u64 {
+        self.arriving().map_or(0, |_| self.payload_remaining())
+    }
+
     /// Takes the request whose payload is arriving, and discards the rest of that payload.
     pub(crate) fn divert(&mut self) -> Option<Request> {
         match std::mem::replace(&mut self.stage, Stage::Frames) {

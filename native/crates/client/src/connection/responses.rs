@@ -199,7 +199,10 @@ impl Connection {
             }
             return Ok(());
         }
-        let blocks: Vec<u32> = wanted.iter().map(|place| request.keys[*place]).collect();
+        let blocks: Vec<u32> = wanted
+            .iter()
+            .map(|place| request.block(*place) as u32)
+            .collect();
         let sums = match request.checksums.is_empty() {
             true => Vec::new(),
             false => wanted
@@ -232,9 +235,9 @@ impl Connection {
         let answers = GetAnswer::decode(body, request.ids.len())?;
         let mut blocks = Vec::with_capacity(answers.len());
         let mut results = vec![None; answers.len()];
-        let sums = match request.slot {
-            Some(_) => answers.iter().map(|answer| answer.crc).collect(),
-            None => Vec::new(),
+        let sums = match request.has_chunks() {
+            true => answers.iter().map(|answer| answer.crc).collect(),
+            false => Vec::new(),
         };
         for (at, answer) in answers.into_iter().enumerate() {
             if answer.status == KeyStatus::Hit {
@@ -281,9 +284,9 @@ impl Connection {
         let located = LocatedAnswer::decode(body, request.ids.len())?;
         let mut blocks = Vec::with_capacity(located.len());
         let mut results = vec![None; located.len()];
-        let sums = match request.slot {
-            Some(_) => located.iter().map(|block| block.crc).collect(),
-            None => Vec::new(),
+        let sums = match request.has_chunks() {
+            true => located.iter().map(|block| block.crc).collect(),
+            false => Vec::new(),
         };
         for (at, block) in located.into_iter().enumerate() {
             if block.status != KeyStatus::Hit {

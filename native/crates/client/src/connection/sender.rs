@@ -10,6 +10,7 @@ use std::sync::Arc;
 use holdfast_checksum::Crc32c;
 use holdfast_transport::{IoVector, PagePipe, Stream};
 
+use super::bulk::Bulk;
 use crate::memory::segments::BlockCursor;
 use crate::{Region, Segments};
 
@@ -169,10 +170,15 @@ impl Sender {
     }
 
     /// Writes until the socket would block or about `budget` bytes have been written.
-    pub(crate) fn flush(&mut self, stream: &Stream, budget: usize) -> io::Result<Flushed> {
+    pub(crate) fn flush(
+        &mut self,
+        stream: &Stream,
+        budget: usize,
+        bulk: Bulk,
+    ) -> io::Result<Flushed> {
         let mut left = budget;
         while let Some(front) = self.queue.front_mut() {
-            if left == 0 {
+            if left == 0 || bulk.leaves(front.payload_bytes()) {
                 return Ok(Flushed::More);
             }
             let written = match front {
@@ -229,12 +235,24 @@ impl Sender {
         Stopped::Copied
     }
 
+    /// The bytes that are left of the payload that is next in the queue, or 0 if frames are next.
+    pub(crate) fn next_payload_bytes(&self) -> u64 {
+        self.queue.front().map_or(0, Outbound::payload_bytes)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 }
 
 impl Outbound {
+    fn payload_bytes(&self) -> u64 {
+        match self {
+            Self::Frames { .. } => 0,
+            Self::Payload(payload) => payload.remaining,
+        }
+    }
+
     fn finished(&self) -> bool {
         match self {
             Self::Frames { bytes, at, .. } => *at == bytes.len(),
@@ -427,7 +445,7 @@ impl Place {
     ) -> Option<(*const u8, usize)> {
         let block = *blocks.get(self.at)? as usize;
         let (address, bytes) = segments.next(block, &mut self.cursor, most)?;
-        if segments.is_at_end(&self.cursor) {
+        if self.cursor.is_at_end {
             self.cursor = BlockCursor::default();
             self.at += 1;
         }

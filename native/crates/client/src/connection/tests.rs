@@ -85,7 +85,7 @@ impl Bed {
         let mut events = Vec::new();
         self.connection.readable = true;
         self.connection
-            .receive(1 << 20, Instant::now(), &mut events)?;
+            .receive(1 << 20, Bulk::Move, Instant::now(), &mut events)?;
         Ok(events)
     }
 
@@ -111,7 +111,7 @@ impl Bed {
             bounce: &BufferPool::new(0),
         };
         self.connection.pump(&context, &mut Vec::new());
-        self.connection.flush(1 << 20).expect("sent");
+        self.connection.flush(1 << 20, Bulk::Move).expect("sent");
         self.connection.number
     }
 }

@@ -1,6 +1,7 @@
 //! Copies blocks out of shared memory and bounce buffers, in steps and without the client's lock. A
 //! thread that ends the operation waits for the current step.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_checksum::ChecksumCopy;
@@ -10,9 +11,10 @@ use crate::connection::CopyBlock;
 use crate::memory::segments::BlockCursor;
 use crate::ops::operation::CopyBatch;
 use crate::ops::request::Request;
+use crate::runtime::workers::Workers;
 use crate::{ClientError, Segments, SegmentsError};
 
-/// The number of bytes that are copied between two checks of whether the operation has ended.
+/// The number of bytes that a thread copies between two checks of whether the operation has ended.
 const COPY_SLICE_BYTES: usize = 4 << 20;
 
 impl CopyBatch {
@@ -31,7 +33,7 @@ impl CopyBatch {
     /// instead. So are chunks, because the read can use a different chunk.
     pub(crate) fn take_keys_to_reread(&mut self) -> Vec<u32> {
         let request = &mut self.request;
-        if request.is_reread || request.slot.is_some() {
+        if request.is_reread || request.has_chunks() {
             for at in &self.mismatched {
                 request.results[*at] = Some(KeyStatus::Corrupt);
             }
@@ -46,38 +48,50 @@ impl CopyBatch {
         self.mismatched.iter().rev().map(take).collect()
     }
 
-    /// Copies and verifies about `COPY_SLICE_BYTES`. No lock is needed, because the operation
-    /// cannot finish until this batch is returned to it.
-    pub(crate) fn copy_slice(&mut self) {
-        let Some(segments) = self.request.segments.clone() else {
-            self.blocks.clear();
-            return;
-        };
+    /// Copies one of the batch's blocks, or reads it where it is. Returns its checksum.
+    fn copy(&self, block: &CopyBlock) -> Option<u32> {
+        let segments = self.request.segments.as_ref()?;
         let batch_bytes = segments.blocks() * segments.block_bytes();
-        let mut left = COPY_SLICE_BYTES;
-        while left > 0
-            && let Some(block) = self.blocks.pop_front()
-        {
-            let key = self.request.keys[block.at] as usize;
-            let source = match &block.source {
-                Some((view, offset)) => Some(view.address().wrapping_add(*offset) as *const u8),
-                None => self.request.bounce.as_ref().map(|it| it.chunk(block.at)),
-            };
-            let sum = match source {
-                // SAFETY: the block lies within the view (checked by `Views::find`) or the bounce
-                // buffer, and `block` or the request keeps that memory mapped.
-                Some(source) => unsafe { copy_block(&segments, key, source, batch_bytes) },
-                None => sum_in_place(&segments, key, block.crc),
-            };
-            if sum == block.crc {
-                self.request.results[block.at] = Some(KeyStatus::Hit);
-            } else {
-                self.mismatched.push(block.at);
-                self.corrupt
-                    .push((self.request.ids[block.at], block.write_id));
-            }
-            left = left.saturating_sub(segments.block_bytes());
+        let number = self.request.block(block.at);
+        let source = match &block.source {
+            Some((view, offset)) => Some(view.address().wrapping_add(*offset) as *const u8),
+            None => self.request.bounce.as_ref().map(|it| it.chunk(block.at)),
+        };
+        Some(match source {
+            // SAFETY: the block lies within the view (checked by `Views::find`) or the bounce
+            // buffer, and `block` or the request keeps that memory mapped.
+            Some(source) => unsafe { copy_block(segments, number, source, batch_bytes) },
+            None => sum_in_place(segments, number, block.crc),
+        })
+    }
+
+    fn note_copied(&mut self, block: &CopyBlock, sum: Option<u32>) {
+        if sum == Some(block.crc) {
+            self.request.results[block.at] = Some(KeyStatus::Hit);
+        } else {
+            self.mismatched.push(block.at);
+            self.corrupt
+                .push((self.request.ids[block.at], block.write_id));
         }
+    }
+}
+
+/// Copies and verifies about `COPY_SLICE_BYTES` for each thread, from batches of one operation. No
+/// lock is needed, because the operation cannot finish until the batches are returned to it.
+pub(crate) fn copy_step(batches: &mut [CopyBatch], workers: &Arc<Workers>) {
+    let block_bytes = batches
+        .first()
+        .map_or(1, |it| it.request.block_bytes.max(1));
+    let most = (COPY_SLICE_BYTES * workers.threads()).div_ceil(block_bytes * batches.len());
+    let mut blocks = Vec::new();
+    for (number, batch) in batches.iter_mut().enumerate() {
+        let count = most.min(batch.blocks.len());
+        blocks.extend(batch.blocks.drain(..count).map(|block| (number, block)));
+    }
+    let copy = |at: usize| batches[blocks[at].0].copy(&blocks[at].1);
+    let sums = workers.map(blocks.len(), block_bytes, copy);
+    for ((number, block), sum) in blocks.iter().zip(sums) {
+        batches[*number].note_copied(block, sum);
     }
 }
 

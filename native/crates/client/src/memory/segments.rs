@@ -37,6 +37,8 @@ pub struct Segments {
     block_bytes: usize,
     /// One checksum per block, present only if some plane is in GPU memory.
     device_checksums: Option<Box<[AtomicU32]>>,
+    /// The layouts that [`Segments::chain`] has joined, if any. `planes` then lists all of theirs.
+    parts: Vec<Self>,
 }
 
 /// A position within one block, for iterating over its contiguous ranges.
@@ -45,6 +47,7 @@ pub(crate) struct BlockCursor {
     plane: usize,
     run: usize,
     offset: usize,
+    pub is_at_end: bool,
 }
 
 impl Segments {
@@ -83,6 +86,7 @@ impl Segments {
             planes: planes.into_iter().map(joined).collect(),
             indices: indices.into(),
             block_bytes: block_bytes as usize,
+            parts: Vec::new(),
         })
     }
 
@@ -111,6 +115,28 @@ impl Segments {
                 .map(|plane| plane.runs * plane.run_bytes)
                 .sum(),
             planes,
+            parts: Vec::new(),
+        }
+    }
+
+    /// Joins windows of one layout that have equal sizes. Block `b` of part `p` gets the number
+    /// `p * blocks() + b`, so [`Segments::blocks`] still counts the blocks of one part.
+    pub(crate) fn chain(parts: Vec<Self>) -> Self {
+        Self {
+            planes: parts.iter().flat_map(|it| &it.planes).cloned().collect(),
+            placed_from: 0,
+            indices: Arc::clone(&parts[0].indices),
+            block_bytes: parts[0].block_bytes,
+            device_checksums: None,
+            parts,
+        }
+    }
+
+    /// Returns the layout that holds a block, and the block's number there.
+    fn locate(&self, block: usize) -> (&Self, usize) {
+        match self.parts.is_empty() {
+            true => (self, block),
+            false => (&self.parts[block / self.blocks()], block % self.blocks()),
         }
     }
 
@@ -150,8 +176,10 @@ impl Segments {
         &self.planes
     }
 
+    /// Returns the most runs that a block has.
     pub(crate) fn pieces(&self) -> usize {
-        self.planes.iter().map(|plane| plane.runs).sum()
+        let most = self.parts.iter().map(Self::pieces).max();
+        most.unwrap_or_else(|| self.planes.iter().map(|plane| plane.runs).sum())
     }
 
     /// The first plane that a get may not write.
@@ -186,12 +214,13 @@ impl Segments {
         cursor: &mut BlockCursor,
         most: usize,
     ) -> Option<(*mut u8, usize)> {
-        let plane = self.planes.get(cursor.plane)?;
+        let (layout, block) = self.locate(block);
+        let plane = layout.planes.get(cursor.plane)?;
         assert!(
             !plane.region.is_on_device(),
             "only RDMA can move device memory"
         );
-        let begin = plane.offset(self.index(cursor.plane, block), cursor.run) + cursor.offset;
+        let begin = plane.offset(layout.index(cursor.plane, block), cursor.run) + cursor.offset;
         let bytes = (plane.run_bytes - cursor.offset).min(most);
         cursor.offset += bytes;
         if cursor.offset == plane.run_bytes {
@@ -200,13 +229,10 @@ impl Segments {
             if cursor.run == plane.runs {
                 cursor.run = 0;
                 cursor.plane += 1;
+                cursor.is_at_end = cursor.plane == layout.planes.len();
             }
         }
         Some(((plane.region.address() + begin) as *mut u8, bytes))
-    }
-
-    pub(crate) fn is_at_end(&self, cursor: &BlockCursor) -> bool {
-        cursor.plane == self.planes.len()
     }
 
     /// Whether every region is backed by a memory file, so that a local node can read it directly.
@@ -232,11 +258,13 @@ impl Segments {
 
     /// Every run of a block: its plane and its offset in the plane's region.
     pub(crate) fn runs(&self, block: usize) -> impl Iterator<Item = (&Plane, usize)> {
-        self.planes
+        let (layout, block) = self.locate(block);
+        layout
+            .planes
             .iter()
             .enumerate()
             .flat_map(move |(number, plane)| {
-                let index = self.index(number, block);
+                let index = layout.index(number, block);
                 (0..plane.runs).map(move |run| (plane, plane.offset(index, run)))
             })
     }

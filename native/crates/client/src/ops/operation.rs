@@ -171,7 +171,7 @@ pub(crate) struct Running {
     pub stripes: Option<Box<Stripes>>,
     /// The stripes that wait to be decoded.
     pub decode: Option<DecodeBatch>,
-    /// The number of threads that are copying or decoding for this operation right now.
+    /// The number of batches that threads are copying or decoding for this operation right now.
     pub copying: usize,
     /// The status with which the operation was ended early. It finishes once `copying` is 0.
     pub ending: Option<KeyStatus>,

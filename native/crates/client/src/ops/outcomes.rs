@@ -6,7 +6,7 @@ use super::operation::Running;
 use super::request::Request;
 use crate::connection::interrupted::Interrupted;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::batches::Target;
+use crate::ops::batches::{Batch, Target};
 use crate::ops::kind::OperationKind;
 
 impl Running {
@@ -26,7 +26,7 @@ impl Running {
             let Some(status) = *result else { continue };
             let needs_more = if request.stamp != Stamp::ZERO {
                 self.note_durable((node, request), at, status)
-            } else if let Some(slot) = request.slot.map(usize::from) {
+            } else if let Some(slot) = request.slot(at) {
                 if self.kind.asks_all() {
                     self.record_at_owner((node, request), (slot, key), status, pool);
                     continue;
@@ -86,16 +86,21 @@ impl Running {
     /// its write id.
     pub(crate) fn resend(&mut self, interrupted: &Interrupted) -> Request {
         let (request, is_ours) = (&interrupted.request, interrupted.is_ours);
-        let keys: Vec<u32> = request.keys_without_result().collect();
+        let keys: Vec<u32> = request.without_result(&request.keys).collect();
+        let slots = request.without_result(&request.slots).collect();
         for key in &keys {
             self.keys[*key as usize].cut |= is_ours && request.kind.writes();
         }
         let target = Target {
             attempt: (request.stamp != Stamp::ZERO).then_some((request.kind, request.stamp)),
             missed_by: (self.kind == OperationKind::Delete).then_some(request.argument),
-            ..Target::new(interrupted.node, request.slot)
+            ..Target::new(interrupted.node, None)
         };
-        let mut resent = self.request(target, keys);
+        let mut resent = self.request(Batch {
+            target,
+            keys,
+            slots,
+        });
         resent.retried = request.retried || !is_ours;
         resent
     }

@@ -120,8 +120,8 @@ pub(crate) struct Request {
     pub probed: Option<Box<ProbeAnswer>>,
     pub block_bytes: usize,
     pub segments: Option<Arc<Segments>>,
-    /// For striped blocks, the slot of the stripe whose chunks this request transfers.
-    pub slot: Option<u8>,
+    /// For striped blocks, the slot of each key's chunk in its stripe. Otherwise it is empty.
+    pub slots: Vec<u8>,
     /// The buffer that RDMA writes chunks into. It is held until they are copied or the pair
     /// closes.
     pub bounce: Option<Bounce>,
@@ -174,9 +174,9 @@ impl Request {
         const PIPEFULS_MIN: usize = 4;
         // Use smaller pipes for striped puts: they need one per node, and the kernel limits the
         // total size of all pipes.
-        let pipe_bytes = match self.slot {
-            Some(_) => 256 << 10,
-            None => 1 << 20,
+        let pipe_bytes = match self.has_chunks() {
+            true => 256 << 10,
+            false => 1 << 20,
         };
         let has_long_runs = |it: &Arc<Segments>| it.block_bytes() / it.pieces() >= RUN_BYTES_MIN;
         let is_suitable = self.digests.is_empty()
@@ -185,8 +185,24 @@ impl Request {
         is_suitable.then_some(pipe_bytes)
     }
 
+    /// Whether the keys stand for chunks of striped blocks.
+    pub(crate) fn has_chunks(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    /// Returns the slot of the chunk at position `at`, or `None` for a whole block.
+    pub(crate) fn slot(&self, at: usize) -> Option<usize> {
+        self.slots.get(at).copied().map(usize::from)
+    }
+
+    /// Returns the number in `segments` of the block or chunk at position `at`.
+    pub(crate) fn block(&self, at: usize) -> usize {
+        let chunk = self.slot(at).zip(self.segments.as_ref());
+        chunk.map_or(0, |(slot, it)| slot * it.blocks()) + self.keys[at] as usize
+    }
+
     pub(crate) fn reads_chunks(&self) -> bool {
-        self.kind == RequestKind::Get && self.slot.is_some()
+        self.kind == RequestKind::Get && self.has_chunks()
     }
 
     /// Returns the memory that the node accesses directly: the bounce buffer, or else the caller's.
@@ -215,7 +231,7 @@ impl Request {
             probed: None,
             block_bytes: 0,
             segments: None,
-            slot: None,
+            slots: Vec::new(),
             bounce: None,
             sums: Vec::new(),
             checksums: Vec::new(),
@@ -245,10 +261,11 @@ impl Request {
         }
     }
 
-    pub(crate) fn keys_without_result(&self) -> impl Iterator<Item = u32> {
+    /// Returns those of `values`, which has one for each key, whose key has no result.
+    pub(crate) fn without_result<T: Copy>(&self, values: &[T]) -> impl Iterator<Item = T> {
         let lacks_result = |at: usize| self.results.get(at).is_none_or(Option::is_none);
-        let keys = self.keys.iter().enumerate();
-        keys.filter_map(move |(at, key)| lacks_result(at).then_some(*key))
+        let values = values.iter().enumerate();
+        values.filter_map(move |(at, value)| lacks_result(at).then_some(*value))
     }
 
     /// Whether the node may have stored blocks without the client knowing.
@@ -277,7 +294,7 @@ impl Request {
     /// Whether this is a get of a few whole blocks, as opposed to a bulk or striped read.
     pub(crate) fn is_small_get(&self) -> bool {
         let is_small = self.payload_bytes() <= holdfast_qos::SMALL_BYTES_MAX;
-        self.kind == RequestKind::Get && self.slot.is_none() && is_small
+        self.kind == RequestKind::Get && !self.has_chunks() && is_small
     }
 
     /// Returns the bytes that the request counts against the node's grant limit.
@@ -363,8 +380,8 @@ impl Request {
     ) -> Kind {
         let mut pieces = Vec::new();
         let mut counts = Vec::with_capacity(self.ids.len());
-        for (at, key) in self.keys.iter().enumerate() {
-            let block = self.bounce.as_ref().map_or(*key as usize, |_| at);
+        for at in 0..self.keys.len() {
+            let block = self.bounce.as_ref().map_or(self.block(at), |_| at);
             let first = pieces.len();
             let runs = self.offered().into_iter().flat_map(|it| it.runs(block));
             pieces.extend(runs.map(|(plane, offset)| {

@@ -10,7 +10,7 @@ use super::operation::Running;
 use super::request::{Request, RequestKind};
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::batches::{Batches, Target};
+use crate::ops::batches::{Batch, Batches, Target};
 use crate::ops::kind::OperationKind;
 use crate::ops::request::REQUEST_BYTES_MAX;
 
@@ -122,7 +122,7 @@ impl Running {
                 }
             }
         }
-        for (target, keys) in batches.into_vec() {
+        for Batch { target, keys, .. } in batches.into_vec() {
             let deadline = Instant::now() + NAMING_DEADLINE;
             let mut naming = Request::own(RequestKind::Delete, self.space, deadline);
             naming.ids = keys.iter().map(|key| self.ids[*key as usize]).collect();
@@ -201,19 +201,20 @@ impl Running {
             .collect()
     }
 
-    /// Returns the most keys that one request to `target` may have. If `has_pairs`, the request
+    /// Returns the most keys that one request of `batch` may have. If `has_pairs`, the request
     /// must also fit in one RDMA message.
     pub(crate) fn keys_per_request(
         &self,
-        target: Target,
+        batch: &Batch,
         pool: &ConnectionPool,
         has_pairs: bool,
     ) -> usize {
+        let target = batch.target;
         let has_payload = target.attempt.is_none_or(|it| it.0 == RequestKind::Put);
         let Some(segments) = self.segments.as_ref().filter(|_| has_payload) else {
             return KEYS_PER_REQUEST_MAX as usize;
         };
-        let stripes = target.slot.and(self.stripes.as_ref());
+        let stripes = self.stripes.as_ref().filter(|_| !batch.slots.is_empty());
         let has_flash = || {
             pool.connections_to(target.node)
                 .any(|(_, it)| it.node_supports(FEATURE_FLASH))
@@ -230,11 +231,11 @@ impl Running {
         if !has_pairs {
             return most;
         }
-        let pieces = match target.slot.zip(stripes.and_then(|it| it.memory.as_ref())) {
+        let pieces = match stripes.and_then(|it| it.memory.as_ref()) {
             None => segments.pieces(),
             // Chunks are read into a contiguous bounce buffer, so each is one piece.
             Some(_) if self.kind == OperationKind::Get => 1,
-            Some((slot, memory)) => memory.chunks(slot.into()).pieces(),
+            Some(memory) => memory.chunks().pieces(),
         };
         pool.connections_to(target.node)
             .map(|(_, connection)| connection.rdma_keys_max(pieces))
@@ -242,15 +243,19 @@ impl Running {
             .fold(most, usize::min)
     }
 
-    pub(crate) fn request(&mut self, target: Target, keys: Vec<u32>) -> Request {
-        let slot = target.slot.map(usize::from);
-        let stripes = slot.and(self.stripes.as_ref());
+    pub(crate) fn request(&mut self, batch: Batch) -> Request {
+        let Batch {
+            target,
+            keys,
+            slots,
+        } = batch;
+        let stripes = self.stripes.as_ref().filter(|_| !slots.is_empty());
         let memory = stripes.and_then(|it| it.memory.as_ref());
-        let chunks = slot
-            .zip(memory)
-            .map(|(slot, it)| Arc::clone(it.chunks(slot)));
-        let first_checksum = slot.unwrap_or(0) * self.ids.len();
-        let checksum = |key: &u32| self.checksums[first_checksum + *key as usize];
+        let chunks = memory.map(|it| Arc::clone(it.chunks()));
+        let checksum = |(at, key): (usize, &u32)| {
+            let slot = slots.get(at).map_or(0, |slot| usize::from(*slot));
+            self.checksums[slot * self.ids.len() + *key as usize]
+        };
         let names = match self.write_keys.is_empty() {
             true => &self.ids,
             false => &self.write_keys,
@@ -266,13 +271,13 @@ impl Running {
             ids: keys.iter().map(|key| names[*key as usize]).collect(),
             checksums: match self.checksums.is_empty() {
                 true => Vec::new(),
-                false => keys.iter().map(checksum).collect(),
+                false => keys.iter().enumerate().map(checksum).collect(),
             },
             keys,
             first_position: self.first_position,
             block_bytes: stripes.map_or(self.block_bytes, |it| it.chunk_bytes()),
             segments: chunks.or_else(|| self.segments.clone()),
-            slot: target.slot,
+            slots,
             map_epoch: self.map.epoch,
             ..Request::own(self.kind.request(), self.space, self.deadline)
         };

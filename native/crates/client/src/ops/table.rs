@@ -32,7 +32,7 @@ pub(crate) enum OperationTimer {
 
 /// Work that a thread does for an operation without the client's lock.
 pub(crate) enum Job {
-    Copy(CopyBatch),
+    Copy(Vec<CopyBatch>),
     Decode(DecodeBatch),
 }
 
@@ -59,6 +59,7 @@ pub(crate) struct OperationTable {
     operations_max: usize,
     bytes_in_flight_max: u64,
     spare_chunks: usize,
+    threads: usize,
     random: Random,
     running: Numbered<u64, Box<Running>>,
     bytes_in_flight: u64,
@@ -82,6 +83,7 @@ impl OperationTable {
             operations_max: config.operations_max,
             bytes_in_flight_max: config.bytes_in_flight_max,
             spare_chunks: config.spare_chunks,
+            threads: config.threads,
             random: Random::new(config.seed),
             running: Numbered::default(),
             bytes_in_flight: 0,
@@ -269,16 +271,22 @@ impl OperationTable {
         self.queued_jobs > 0
     }
 
-    /// Takes an operation's next job. The operation cannot finish before [`Self::end_job`].
+    /// Takes an operation's next job, with a batch of copies for each thread at most. The operation
+    /// cannot finish before [`Self::end_job`] is called for each batch.
     pub(crate) fn take_job(&mut self, token: u64) -> Option<Job> {
         if !self.has_jobs() {
             return None;
         }
         let running = self.running.get_mut(&token)?;
-        let copy = running.copy_batches.pop_front().map(Job::Copy);
-        let job = copy.or_else(|| running.decode.take().map(Job::Decode))?;
-        running.copying += 1;
-        self.queued_jobs -= 1;
+        let (count, job) = match running.copy_batches.len().min(self.threads) {
+            0 => (1, Job::Decode(running.decode.take()?)),
+            count => (
+                count,
+                Job::Copy(running.copy_batches.drain(..count).collect()),
+            ),
+        };
+        running.copying += count;
+        self.queued_jobs -= count;
         Some(job)
     }
 

@@ -19,6 +19,8 @@ use super::fork::ForkGuard;
 use super::poller::Poller;
 use super::signals::block_signals;
 use super::state::State;
+use super::workers::Workers;
+use crate::memory::copies::copy_step;
 use crate::ops::operation::OperationShared;
 use crate::ops::table::Job;
 use crate::stripe::buffers::Buffers;
@@ -95,13 +97,16 @@ pub(crate) struct Shared {
     pub fork: ForkGuard,
     /// Reusable buffers for the parity and tails of striped blocks.
     pub buffers: Arc<Buffers>,
+    pub workers: Arc<Workers>,
 }
 
 impl Shared {
     pub(crate) fn new(config: ClientConfig) -> Result<Self, ClientError> {
         let poller = Arc::new(Poller::new()?);
+        let state = State::new(config, &poller)?;
         Ok(Self {
-            state: Mutex::new(State::new(config, &poller)?),
+            workers: Arc::clone(&state.workers),
+            state: Mutex::new(state),
             poller,
             background: Condvar::new(),
             fork: ForkGuard::new(),
@@ -174,16 +179,17 @@ impl Shared {
 
     /// Runs a job with the lock released. A copy retakes the lock after each step.
     fn run(state: &mut MutexGuard<'_, State>, job: Job) {
+        let workers = Arc::clone(&state.workers);
         match job {
-            Job::Copy(batch) => {
-                let mut next = Some(batch);
-                while let Some(mut batch) = next {
-                    MutexGuard::unlocked(state, || batch.copy_slice());
-                    next = state.on_copied(batch);
+            Job::Copy(mut batches) => {
+                while !batches.is_empty() {
+                    MutexGuard::unlocked(state, || copy_step(&mut batches, &workers));
+                    let unfinished = batches.into_iter().filter_map(|it| state.on_copied(it));
+                    batches = unfinished.collect();
                 }
             }
             Job::Decode(mut batch) => {
-                MutexGuard::unlocked(state, || batch.compute());
+                MutexGuard::unlocked(state, || batch.compute(&workers));
                 state.on_decoded(batch);
             }
         }
@@ -199,6 +205,10 @@ impl Shared {
     /// If no thread is polling, wakes a waiting thread or the background thread to take over.
     pub(crate) fn hand_over(&self, state: &State) {
         if state.driver.driving {
+            // The poller reports nothing about connections that this thread has left ready.
+            if state.pool.has_ready() {
+                self.poller.wake();
+            }
             return;
         }
         if let Some(waiting) = state.driver.waiting.last() {

@@ -7,6 +7,7 @@ use holdfast_wire::{AnswerStatus, KeyStatus};
 use super::state::State;
 use crate::RdmaCommand;
 use crate::connection::ConnectionEvent;
+use crate::connection::bulk::Bulk;
 use crate::connection::interrupted::Interrupted;
 use crate::connection::pool::io::Received;
 use crate::ops::batches::Target;
@@ -18,10 +19,27 @@ use crate::stripe::decoding::DecodeBatch;
 const DRAIN_SLICES: usize = 64;
 
 impl State {
-    /// Gives one ready connection a turn to receive and send. Returns false if none is ready.
+    /// Gives one ready connection a turn to receive and send, or several at once if they have long
+    /// payloads. Returns false if none is ready.
     pub(crate) fn work(&mut self) -> bool {
-        let number = self.pool.pop_ready();
-        number.inspect(|number| self.serve(*number)).is_some()
+        let Some(first) = self.pool.pop_ready() else {
+            return false;
+        };
+        let bulk = self.pool.bulk();
+        if !self.pool.has_bulk(first) {
+            self.serve(first, bulk);
+            return true;
+        }
+        // Connections that have become ready since the last poll can use the other threads.
+        if !self.driver.is_polling() {
+            self.pool.poll_now();
+        }
+        let numbers = self.pool.move_bulk(first, &self.workers);
+        self.settle();
+        for number in numbers {
+            self.serve(number, bulk);
+        }
+        true
     }
 
     /// Reads everything in a connection's socket buffer, whatever the poller has reported.
@@ -31,12 +49,12 @@ impl State {
             if !self.pool.can_receive(number) {
                 break;
             }
-            self.serve(number);
+            self.serve(number, Bulk::Move);
         }
     }
 
-    fn serve(&mut self, number: u64) {
-        if let Some(received) = self.pool.receive(number) {
+    fn serve(&mut self, number: u64, bulk: Bulk) {
+        if let Some(received) = self.pool.receive(number, bulk) {
             self.on_received(received);
             self.pool.requeue(number);
         }
@@ -147,7 +165,7 @@ impl State {
     fn resume(&mut self, interrupted: Interrupted) {
         let (node, request) = (interrupted.node, &interrupted.request);
         if interrupted.may_resend
-            && request.keys_without_result().next().is_some()
+            && request.without_result(&request.keys).next().is_some()
             && Instant::now() < request.deadline
             && self.pool.usable(node)
             && let Some(mut running) = self.operations.take(request.operation)
@@ -194,7 +212,7 @@ impl State {
             if !keys.is_empty()
                 && let Some(mut running) = self.operations.take(token)
             {
-                let mut request = running.request(Target::new(node, None), keys);
+                let mut request = running.request((Target::new(node, None), keys).into());
                 request.is_reread = true;
                 self.submit(&mut running, node, request);
                 self.operations.insert(running);

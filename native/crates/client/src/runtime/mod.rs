@@ -9,3 +9,4 @@ pub(crate) mod signals;
 pub(crate) mod state;
 pub(crate) mod timer_queue;
 mod timers;
+pub(crate) mod workers;

@@ -10,9 +10,10 @@ use holdfast_wire::KeyStatus;
 
 use super::driver::DriverState;
 use super::poller::Poller;
+use super::workers::Workers;
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::batches::Target;
+use crate::ops::batches::Batch;
 use crate::ops::durable::DurableCoordinator;
 use crate::ops::kind::OperationKind;
 use crate::ops::operation::{Call, OperationShared, Running};
@@ -32,6 +33,7 @@ pub(crate) struct State {
     pub touches: Touches,
     pub durable: DurableCoordinator,
     pub driver: DriverState,
+    pub workers: Arc<Workers>,
 }
 
 impl State {
@@ -44,6 +46,7 @@ impl State {
             touches: Touches::default(),
             durable: DurableCoordinator::default(),
             driver: DriverState::new(config.spin_us, Arc::clone(poller)),
+            workers: Workers::new(config.threads),
             pool: ConnectionPool::new(config, Arc::clone(poller)),
         })
     }
@@ -55,6 +58,7 @@ impl State {
         }
         self.pool.close(&mut self.rdma);
         self.rdma.close();
+        self.workers.close();
     }
 
     /// Installs a map if it is newer than the one in use.
@@ -116,7 +120,7 @@ impl State {
         }
         let (batches, reading) =
             (self.durable).advance(running, keys, &self.cluster, &mut self.pool);
-        self.send(running, batches);
+        self.send(running, batches.into_iter().map(Batch::from));
         if !reading.is_empty() {
             self.route(running, &reading);
             running.schedule_hedge_soon(&self.pool, &mut self.operations);
@@ -137,17 +141,18 @@ impl State {
     }
 
     /// Splits batches into requests of bounded size and submits them.
-    fn send(&mut self, running: &mut Running, batches: Vec<(Target, Vec<u32>)>) {
-        for (target, keys) in batches {
-            let most = running.keys_per_request(target, &self.pool, self.rdma.has_pairs());
-            if keys.len() <= most {
-                let request = running.request(target, keys);
-                self.submit(running, target.node, request);
+    fn send(&mut self, running: &mut Running, batches: impl IntoIterator<Item = Batch>) {
+        for batch in batches {
+            let node = batch.target.node;
+            let most = running.keys_per_request(&batch, &self.pool, self.rdma.has_pairs());
+            if batch.keys.len() <= most {
+                let request = running.request(batch);
+                self.submit(running, node, request);
                 continue;
             }
-            for part in keys.chunks(most) {
-                let request = running.request(target, part.to_vec());
-                self.submit(running, target.node, request);
+            for part in batch.parts(most) {
+                let request = running.request(part);
+                self.submit(running, node, request);
             }
         }
     }

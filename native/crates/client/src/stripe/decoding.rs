@@ -6,6 +6,7 @@ use super::Stripes;
 use super::memory::StripeMemory;
 use crate::Segments;
 use crate::memory::segments::BlockCursor;
+use crate::runtime::workers::Workers;
 
 /// A job that reconstructs the missing data shards of some blocks. It runs without the client's
 /// lock, which is safe because nothing else touches the operation's memory by then.
@@ -52,12 +53,16 @@ impl DecodeBatch {
     }
 
     /// Decodes every block and fills in `results`.
-    pub(crate) fn compute(&mut self) {
-        let mut workspace = Workspace::new();
-        for block in &self.blocks {
-            let is_block = self.compute_block(&mut workspace, block);
-            self.results.push((block.key, is_block));
-        }
+    pub(crate) fn compute(&mut self, workers: &Arc<Workers>) {
+        let mut results: Vec<_> = self.blocks.iter().map(|it| (it.key, false)).collect();
+        let bytes = self.blocks.len() * self.segments.block_bytes();
+        workers.share(bytes, self.blocks.iter().zip(&mut results), |blocks| {
+            let mut workspace = Workspace::new();
+            for (block, (_, is_intact)) in blocks {
+                *is_intact = self.compute_block(&mut workspace, block);
+            }
+        });
+        self.results = results;
     }
 
     fn compute_block(&self, workspace: &mut Workspace, block: &DecodeBlock) -> bool {

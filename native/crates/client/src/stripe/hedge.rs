@@ -22,8 +22,8 @@ const STALLED_MIN: Duration = Duration::from_millis(100);
 
 /// A request that has been outstanding for longer than its hedge delay.
 pub(super) struct SlowRequest {
-    pub slot: usize,
-    pub keys: Vec<u32>,
+    /// The key and the slot of each chunk.
+    pub chunks: Vec<(u32, usize)>,
     pub is_silent: bool,
 }
 
@@ -90,16 +90,16 @@ impl Running {
     pub(super) fn slow_requests(&self, pool: &ConnectionPool, now: Instant) -> Vec<SlowRequest> {
         let mut slow = Vec::new();
         for (connection, request, since, delay) in self.outstanding(pool, now) {
-            let Some(slot) = request.slot.filter(|_| since + delay <= now) else {
+            if !request.has_chunks() || since + delay > now {
                 continue;
-            };
+            }
             let (heard_at, delay) = match connection.received_at {
                 Some(heard_at) if heard_at > since => (heard_at, STALLED_MIN.max(delay)),
                 _ => (since, delay),
             };
+            let slots = request.slots.iter().copied().map(usize::from);
             slow.push(SlowRequest {
-                slot: slot.into(),
-                keys: request.keys.clone(),
+                chunks: request.keys.iter().copied().zip(slots).collect(),
                 is_silent: heard_at + delay * SILENT_HEDGE_DELAYS <= now,
             });
         }

@@ -22,8 +22,8 @@ pub(crate) struct StripeMemory {
     _pooled: Option<PooledBuffer>,
     parity_at: usize,
     tails_at: usize,
-    /// For each slot, the layout of that slot's chunk of every block.
-    chunks: Vec<Arc<Segments>>,
+    /// The layout of all chunks, by slot and block.
+    chunks: Arc<Segments>,
 }
 
 impl StripeMemory {
@@ -70,7 +70,7 @@ impl StripeMemory {
             }
             let tails = tails_at + slot * blocks * SHARD_TAIL_BYTES;
             behind.push(plane(&buffer, tails, SHARD_TAIL_BYTES, SHARD_TAIL_BYTES));
-            chunks.push(Arc::new(segments.window(begin, end, behind)));
+            chunks.push(segments.window(begin, end, behind));
         }
         let memory = Self {
             scheme,
@@ -80,7 +80,7 @@ impl StripeMemory {
             _pooled: pooled,
             parity_at,
             tails_at,
-            chunks,
+            chunks: Arc::new(Segments::chain(chunks)),
         };
         memory.clear(padding_at, blocks * padding_bytes);
         Ok(memory)
@@ -104,13 +104,13 @@ impl StripeMemory {
         self.blocks
     }
 
-    /// Returns the layout of one slot's chunk of every block.
-    pub(crate) fn chunks(&self, slot: usize) -> &Arc<Segments> {
-        &self.chunks[slot]
+    /// Returns the layout of all chunks. A chunk's number is `slot * blocks + block`.
+    pub(crate) fn chunks(&self) -> &Arc<Segments> {
+        &self.chunks
     }
 
     fn tail_address(&self, slot: usize, block: usize) -> *mut [u8; SHARD_TAIL_BYTES] {
-        assert!(slot < self.chunks.len() && block < self.blocks);
+        assert!(slot < self.scheme.shards() && block < self.blocks);
         let at = self.tails_at + (slot * self.blocks + block) * SHARD_TAIL_BYTES;
         (self.buffer.address() + at) as *mut [u8; SHARD_TAIL_BYTES]
     }
@@ -136,19 +136,19 @@ impl StripeMemory {
 
     pub(super) fn parity_address(&self, slot: usize, block: usize) -> *mut u8 {
         let data = self.scheme.data();
-        assert!(slot >= data && slot < self.chunks.len() && block < self.blocks);
+        assert!(slot >= data && slot < self.scheme.shards() && block < self.blocks);
         let at = self.parity_at + ((slot - data) * self.blocks + block) * self.shard_bytes;
         (self.buffer.address() + at) as *mut u8
     }
 
     /// Returns a copy of the shard in a slot, including its padding.
     pub(crate) fn copy_of_shard(&self, slot: usize, block: usize) -> Vec<u8> {
-        let chunks = &self.chunks[slot];
+        let (chunks, chunk) = (&self.chunks, slot * self.blocks + block);
         let mut cursor = BlockCursor::default();
         let mut shard = Vec::with_capacity(self.shard_bytes);
         while shard.len() < self.shard_bytes
             && let Some((address, bytes)) =
-                chunks.next(block, &mut cursor, self.shard_bytes - shard.len())
+                chunks.next(chunk, &mut cursor, self.shard_bytes - shard.len())
         {
             // SAFETY: the operation holds this memory, and nothing writes to it any more.
             shard.extend_from_slice(unsafe { std::slice::from_raw_parts(address, bytes) });

@@ -10,7 +10,7 @@ use super::replacement::replacement_index;
 use super::{ReadProgress, Stripes};
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::batches::{Batches, Target};
+use crate::ops::batches::Batches;
 use crate::ops::operation::Running;
 use crate::ops::table::OperationTable;
 
@@ -46,7 +46,7 @@ impl Running {
             if found.len() == lacking || (state.is_open() && is_worth_waiting) {
                 for (node, ordinal, slot) in found {
                     state.ask(ordinal, slot);
-                    batches.push(Target::new(node, Some(slot as u8)), key);
+                    batches.push_chunk(node, slot, key);
                 }
                 break;
             }
@@ -175,7 +175,13 @@ impl Running {
                 false
             }
             ReadProgress::Expecting => false,
-            ReadProgress::Short(_) => true,
+            // While a block has shown only misses, it is probably absent. The responses that are
+            // still expected will prove that, so asking other owners would be wasted.
+            ReadProgress::Short(_) => {
+                let state = &stripes.keys[key as usize];
+                let seems_absent = status == KeyStatus::Miss && state.held() == 0;
+                !(seems_absent && state.expected() > 0 && self.durable.is_none())
+            }
         }
     }
 

@@ -61,24 +61,24 @@ impl StripeScheduler {
             return (hedges, keys);
         };
         for mut slow in slow_requests {
-            slow.keys.retain(|key| {
+            slow.chunks.retain(|(key, slot)| {
                 !running.keys[*key as usize].decided
-                    && stripes.keys[*key as usize].is_expected(slow.slot)
+                    && stripes.keys[*key as usize].is_expected(*slot)
             });
             let cost = match slow.is_silent {
                 true => 0.0,
-                false => (slow.keys.len() * stripes.chunk_bytes()) as f64,
+                false => (slow.chunks.len() * stripes.chunk_bytes()) as f64,
             };
-            if slow.keys.is_empty() || cost > self.hedge_budget_bytes {
+            if slow.chunks.is_empty() || cost > self.hedge_budget_bytes {
                 continue;
             }
             self.hedge_budget_bytes -= cost;
-            for key in &slow.keys {
-                stripes.keys[*key as usize].mark_slow(slow.slot);
+            for (key, slot) in &slow.chunks {
+                stripes.keys[*key as usize].mark_slow(*slot);
+                keys.push(*key);
             }
             hedges += 1;
-            self.hedged_chunks += slow.keys.len() as u64;
-            keys.append(&mut slow.keys);
+            self.hedged_chunks += slow.chunks.len() as u64;
         }
         keys.sort_unstable();
         keys.dedup();

@@ -8,7 +8,7 @@ use holdfast_wire::KeyStatus;
 use super::Stripes;
 use super::replacement::replacement_index;
 use crate::connection::pool::ConnectionPool;
-use crate::ops::batches::{Batches, Target};
+use crate::ops::batches::Batches;
 use crate::ops::kind::OperationKind;
 use crate::ops::operation::Running;
 use crate::ops::request::{Request, RequestKind};
@@ -28,7 +28,7 @@ impl Running {
             if state.held() + owners.len() >= needed {
                 for (slot, node) in owners {
                     state.ask(slot, slot);
-                    batches.push(Target::new(node, Some(slot as u8)), *key);
+                    batches.push_chunk(node, slot, *key);
                 }
             }
             self.settle_key(*key, pool);

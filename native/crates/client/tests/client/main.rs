@@ -14,3 +14,4 @@ mod stalls;
 mod stripe_writes;
 mod stripes;
 mod support;
+mod threads;

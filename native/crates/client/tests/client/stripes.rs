@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Behaviour, ScriptedNode};
 use crate::support::striped::{
-    BLOCK, BLOCKS, DEADLINE_MS, counter, fill_up, filled, get, nodes, put, scheme, striped,
+    BLOCK, BLOCKS, DEADLINE_MS, counter, fill_up, filled, get, nodes, put, rotated, scheme, striped,
 };
 use crate::support::{
     LATE, Memory, PATIENCE, SPACE, TENANT, call, eventually, finish, keys_of, random_bytes, start,
@@ -379,5 +379,34 @@ fn what_nobody_waits_for_is_computed_at_once_while_another_thread_drives() {
             (begin.elapsed() < 10 * AT_ONCE).then_some(())
         });
         driven.cancel().expect("cancel");
+    });
+}
+
+#[test]
+fn a_node_gets_one_request_for_its_chunks_of_all_slots_and_a_miss_asks_k_owners() {
+    let nodes = nodes(6);
+    let client = striped(&nodes.iter().collect::<Vec<_>>(), scheme(), 4096);
+    client.set_map(rotated(&nodes)).expect("map");
+    let sent = || {
+        let stats = client.node_stats().expect("stats");
+        (stats.iter()).fold((0, 0), |(requests, keys), it| {
+            (requests + it.requests, keys + it.keys)
+        })
+    };
+    let (keys, bytes) = (keys_of(64, 1), random_bytes(64 * 4096, 1));
+    assert_eq!(put(&client, &keys, &bytes), [KeyStatus::Stored; 64]);
+    assert_eq!(sent(), (6, 6 * 64));
+    assert_eq!(get(&client, &keys, 4096), (vec![KeyStatus::Hit; 64], bytes));
+    eventually("a lookup in which no node is slow", || {
+        let before = sent();
+        let statuses = call(
+            &client,
+            OperationKind::Exists,
+            &keys_of(64, 2),
+            None,
+            DEADLINE_MS,
+        );
+        assert_eq!(statuses, [KeyStatus::Miss; 64]);
+        (sent() == (before.0 + 6, before.1 + 4 * 64)).then_some(())
     });
 }

@@ -12,7 +12,7 @@ use super::{Factors, Halves, Piece, Sums, add};
 const OUTPUTS_MAX: usize = 4;
 /// The bytes of each shard that are processed in one step.
 const STEP_BYTES: usize = 16 << 10;
-/// How far ahead inputs are prefetched. The processor's own prefetcher stops at every 4 KiB.
+/// How far ahead shards are prefetched. The processor's own prefetcher stops at every 4 KiB.
 const PREFETCH_BYTES: usize = 2 << 10;
 
 /// # Safety
@@ -125,6 +125,7 @@ impl Part<'_> {
                     }
                 }
                 for (to, lanes) in self.outputs.iter().zip(&made) {
+                    _mm_prefetch::<_MM_HINT_T1>(to.wrapping_add(at + PREFETCH_BYTES).cast());
                     for (lane, value) in lanes.iter().enumerate() {
                         value.store(to.add(at + lane * size_of::<R>()));
                     }

@@ -1,16 +1,21 @@
 //! Sends and receives on the pool's streams and queue pairs, a limited amount per turn.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use holdfast_wire::{AnswerStatus, Endpoint, KeyStatus};
 
 use super::ConnectionPool;
 use crate::cluster::view::ClusterView;
+use crate::connection::bulk::Bulk;
 use crate::connection::interrupted::Interrupted;
-use crate::connection::{Connection, ConnectionContext, ConnectionEvent, Flushed};
+use crate::connection::{
+    Connection, ConnectionContext, ConnectionEvent, ConnectionFailure, Flushed,
+};
 use crate::ops::request::{Request, RequestKind};
 use crate::rdma::{RdmaState, RdmaTimer};
 use crate::runtime::poller::Readiness;
+use crate::runtime::workers::Workers;
 
 /// The bytes that one connection may move before the next gets its turn.
 const SLICE_BYTES: usize = 1 << 20;
@@ -91,18 +96,77 @@ impl ConnectionPool {
     }
 
     /// Receives up to about `SLICE_BYTES` from a connection's stream.
-    pub(crate) fn receive(&mut self, number: u64) -> Option<Received> {
+    pub(crate) fn receive(&mut self, number: u64, bulk: Bulk) -> Option<Received> {
         let connection = self.connections.get_mut(&number)?;
         let (mut events, before) = (Vec::new(), connection.bytes_received);
-        if let Err(failure) = connection.receive(SLICE_BYTES, Instant::now(), &mut events) {
+        let result = connection.receive(SLICE_BYTES, bulk, Instant::now(), &mut events);
+        let heard = (connection.node, connection.bytes_received > before);
+        let received = Received::new(number, connection, events);
+        self.note_turn(number, heard, result);
+        Some(received)
+    }
+
+    /// How an ordinary turn treats long payloads. They are left if other threads can share them.
+    pub(crate) fn bulk(&self) -> Bulk {
+        match self.config.threads {
+            1 => Bulk::Move,
+            _ => Bulk::Leave,
+        }
+    }
+
+    pub(crate) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Whether a connection has long payload that its ordinary turn would leave.
+    pub(crate) fn has_bulk(&self, number: u64) -> bool {
+        let connection = self.connections.get(&number);
+        self.bulk() == Bulk::Leave && connection.is_some_and(|it| it.bulk_bytes() > 0)
+    }
+
+    /// Moves a slice of long payload on `first` and on other ready connections, one for each
+    /// thread. Returns their numbers. The caller must give each of them an ordinary turn.
+    pub(crate) fn move_bulk(&mut self, first: u64, workers: &Arc<Workers>) -> Vec<u64> {
+        let mut numbers = vec![first];
+        let others = (self.ready.iter()).filter(|it| **it != first && self.has_bulk(**it));
+        numbers.extend(others.take(workers.threads() - 1));
+        self.ready.retain(|it| !numbers.contains(it));
+        let take = |number: &u64| {
+            let connection = self.connections.remove(number)?;
+            Some((*number, connection.bytes_received, connection, Ok(())))
+        };
+        let mut turns: Vec<_> = numbers.iter().filter_map(take).collect();
+        let slices = (turns.iter()).map(|it| SLICE_BYTES.min(it.2.bulk_bytes() as usize));
+        workers.share(slices.sum(), turns.iter_mut(), |turns| {
+            for (_, _, connection, result) in turns {
+                *result = connection.move_bulk(SLICE_BYTES);
+            }
+        });
+        for (number, received_before, mut connection, result) in turns {
+            connection.queued = false;
+            self.note_turn(
+                number,
+                (connection.node, connection.bytes_received > received_before),
+                result,
+            );
+            self.connections.insert(number, connection);
+        }
+        numbers
+    }
+
+    /// Records whether a connection's node was heard in a turn, and whether the turn failed.
+    fn note_turn(
+        &mut self,
+        number: u64,
+        (node, is_heard): (u64, bool),
+        result: Result<(), ConnectionFailure>,
+    ) {
+        if let Err(failure) = result {
             self.broken.push((number, failure));
         }
-        if connection.bytes_received > before
-            && let Some(peer) = self.peers.get_mut(&connection.node)
-        {
+        if is_heard && let Some(peer) = self.peers.get_mut(&node) {
             peer.hear();
         }
-        Some(Received::new(number, connection, events))
     }
 
     /// Receives a message from a queue pair.
@@ -139,6 +203,7 @@ impl ConnectionPool {
         let Some(number) = self.dirty.pop() else {
             return false;
         };
+        let bulk = self.bulk();
         // One event may have marked the connection as dirty several times.
         while self.dirty.last() == Some(&number) {
             self.dirty.pop();
@@ -160,7 +225,7 @@ impl ConnectionPool {
         let (node, mut stranded) = (connection.node, Vec::new());
         connection.pump(&context, &mut stranded);
         if connection.writable && connection.has_output() {
-            match connection.flush(SLICE_BYTES) {
+            match connection.flush(SLICE_BYTES, bulk) {
                 Ok(Flushed::More) if !connection.queued => {
                     connection.queued = true;
                     self.ready.push_back(number);

@@ -33,7 +33,7 @@ impl ConnectionPool {
             return Ok(number);
         }
         let is_offerable = request.segments.as_ref().is_some_and(|it| it.offerable());
-        let is_offered = !request.checksums.is_empty() && request.slot.is_none() && is_offerable;
+        let is_offered = !request.checksums.is_empty() && !request.has_chunks() && is_offerable;
         let streams = request.kind == RequestKind::Put && !is_offered;
         let mut chosen = self.choose(node, streams, now);
         if request.is_on_device() {
@@ -56,7 +56,7 @@ impl ConnectionPool {
             });
         } else {
             let is_bulk_get = request.kind == RequestKind::Get
-                && request.slot.is_none()
+                && !request.has_chunks()
                 && !request.is_small_get();
             self.last_get = is_bulk_get.then(|| LastGet {
                 operation: request.operation,

@@ -111,7 +111,9 @@ impl Bed {
 
     fn take_all(&mut self) {
         while self.received.len() < self.expected.len() {
-            self.sender.flush(&self.stream, usize::MAX).expect("sent");
+            self.sender
+                .flush(&self.stream, usize::MAX, Bulk::Move)
+                .expect("sent");
             self.take(77_777);
         }
         assert!(self.received == self.expected, "other bytes than expected");
@@ -134,7 +136,7 @@ fn a_stopped_payload_needs_the_callers_memory_no_more() {
         let mut bed = Bed::new(false, false);
         let taken_before = bed.expected.len() - left;
         while bed.received.len() < taken_before {
-            bed.sender.flush(&bed.stream, 1).expect("sent");
+            bed.sender.flush(&bed.stream, 1, Bulk::Move).expect("sent");
             bed.take(taken_before - bed.received.len());
         }
         assert_eq!(bed.sender.stop(1, 0), Stopped::MidPayload);
@@ -157,6 +159,8 @@ fn a_payload_that_is_not_begun_is_taken_back() {
 #[test]
 fn a_zero_copy_payload_cannot_be_stopped_once_it_is_begun() {
     let mut bed = Bed::new(false, true);
-    bed.sender.flush(&bed.stream, usize::MAX).expect("sent");
+    bed.sender
+        .flush(&bed.stream, usize::MAX, Bulk::Move)
+        .expect("sent");
     assert_eq!(bed.sender.stop(1, u64::MAX), Stopped::MidPayload);
 }

@@ -5,7 +5,7 @@ use holdfast_wire::KeyStatus;
 
 use crate::support::device::{Device, LONG_MS, is_done};
 use crate::support::scripted::ScriptedNode;
-use crate::support::striped::{counter, nodes, scheme, striped_with};
+use crate::support::striped::{counter, nodes, rotated, scheme, striped_with};
 use crate::support::{BLOCK, BLOCKS, Memory, config, eventually, keys_of, random_bytes, start};
 
 /// Room for what one node is asked for, not for two.
@@ -52,6 +52,7 @@ fn read(device: &mut Device<'_>) -> Memory {
 fn they_go_through_queue_pairs_alone() {
     let nodes = nodes(6);
     let client = client_of(&nodes, TransportChoice::Rdma, AMPLE);
+    client.set_map(rotated(&nodes)).expect("map");
     read(&mut filled(&client, &nodes));
     assert!(
         nodes

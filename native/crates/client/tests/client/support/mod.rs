@@ -129,6 +129,7 @@ pub fn ticket(kind: TicketKind, block_bytes: u32) -> [u8; TICKET_BYTES] {
 pub fn config() -> ClientConfig {
     let mut config = ClientConfig::new(CLUSTER, [9; 16], 1);
     config.transport = TransportChoice::Tcp;
+    config.threads = 4;
     // On a busy machine a node's thread may wait long for its turn.
     config.connect_timeout_ms = 20_000;
     config

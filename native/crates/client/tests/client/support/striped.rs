@@ -1,6 +1,6 @@
 //! Clients of blocks that are cut into shards, and their nodes.
 
-use holdfast_client::{Client, ClientConfig, OperationKind, SpaceOwners};
+use holdfast_client::{Client, ClientConfig, ClusterMap, OperationKind, SpaceOwners};
 use holdfast_erasure::Scheme;
 use holdfast_wire::{KeyStatus, TicketKind};
 
@@ -117,4 +117,13 @@ pub fn filled() -> (Vec<ScriptedNode>, Client, Vec<[u8; 32]>, Vec<u8>) {
     assert_eq!(put(&client, &keys, &bytes), [KeyStatus::Stored; BLOCKS]);
     fill_up(&nodes, &client, &keys, &bytes);
     (nodes, client, keys, bytes)
+}
+
+/// A newer map with a group for each node, in which each node has another slot.
+pub fn rotated(nodes: &[ScriptedNode]) -> ClusterMap {
+    let count = nodes.len();
+    let owners = (0..count * count).map(|at| ((at / count + at) % count) as i32);
+    let entries = nodes.iter().map(|node| node.entry.clone()).collect();
+    let previous = vec![-1; count * count];
+    ClusterMap::new(2, count as u32, count, owners.collect(), previous, entries).expect("a map")
 }
