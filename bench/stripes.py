@@ -141,7 +141,7 @@ def _put_pairs(here: Bed, peer: PeerProcess, pairs: int, sample_bytes: int) -> F
     taken = alternate(ours, limit, pairs)
     # Of what is sent, k bytes of k + m are the caller's.
     ratios = [ratio * DATA_NODES / DATA for ratio in taken.rate_ratios()]
-    return _figure("ec_put_vs_limit", taken, ratios, Bound(0.55, 0.7))
+    return _figure("ec_put_vs_limit", taken, ratios, Bound(0.6, 0.85))
 
 
 def _degraded(healthy: _Reader, pairs: int, sample_bytes: int) -> Figure:

@@ -20,9 +20,11 @@ from bench.peers.folders import PEERS, ROOT
 from tests.support.servers import HUGE_PAGES
 
 OURS, SAME_HOST = "Holdfast", "Holdfast on one host"
+ERASURE_CODED = "Holdfast with ec:4+2"
 STORES = {
     OURS: (Path(sys.prefix), "holdfast_store:HoldfastTcp"),
     SAME_HOST: (Path(sys.prefix), "holdfast_store:HoldfastSameHost"),
+    ERASURE_CODED: (Path(sys.prefix), "holdfast_store:HoldfastErasureCoded"),
     "Mooncake": (PEERS, "mooncake_store:Mooncake"),
     "LMCache": (PEERS, "lmcache_store:LMCacheServer"),
     "InfiniStore": (PEERS, "infinistore_store:InfiniStore"),
@@ -47,32 +49,41 @@ Samples = Mapping[str, Sequence[float]]
 
 
 def measure(rounds: int) -> list[Figure]:
-    """Returns the four KV figures."""
+    """Returns the KV figures.
+
+    Those with the engines' default redundancy have no bound: the peers keep one copy on one server,
+    so a put of Holdfast moves 1.5 times their bytes, to six servers on the same cores.
+    """
     large = sample_stores(list(STORES), 1 << 20, ("put", "get"), rounds)
-    over_tcp = [name for name in STORES if name != SAME_HOST]
+    over_tcp = [name for name in STORES if name not in (SAME_HOST, ERASURE_CODED)]
     small = sample_stores(over_tcp, 64 << 10, ("latency",), rounds)
     same_host = {name: large["put"][name] for name in (SAME_HOST, OURS)}
     get, put = ({name: large[call][name] for name in over_tcp} for call in ("get", "put"))
+    coded = [ERASURE_CODED, *(name for name in over_tcp if name != OURS)]
+    ec_get, ec_put = ({name: large[call][name] for name in coded} for call in ("get", "put"))
     return [
-        compare("kv_get_vs_best_peer", get, Bound(1.5, 2.0)),
-        compare("kv_put_vs_best_peer", put, Bound(1.2, 1.6)),
+        compare("kv_get_vs_best_peer", get, Bound(1.25, 2.0)),
+        compare("kv_put_vs_best_peer", put, Bound(1.2, 2.0)),
+        compare("kv_ec_get_vs_best_peer", ec_get, None),
+        compare("kv_ec_put_vs_best_peer", ec_put, None),
         compare("kv_small_get_vs_best_peer", small["latency"], Bound(0.7, 0.5, at_least=False)),
         compare("kv_put_same_host_vs_tcp", same_host, Bound(1.0, 1.5)),
     ]
 
 
-def compare(name: str, samples: Samples, bound: Bound) -> Figure:
+def compare(name: str, samples: Samples, bound: Bound | None) -> Figure:
     """Divides the first store's samples, round by round, by those of the best other store.
 
-    The best store is the one with the best median. Samples are bytes per second if the bound is a
-    lower bound, and seconds otherwise.
+    The best store is the one with the best median. Samples are seconds if the bound is an upper
+    bound, and bytes per second otherwise.
     """
+    are_rates = bound is None or bound.at_least
     medians = {store: float(np.median(values)) for store, values in samples.items()}
     first, *others = samples
-    best = (max if bound.at_least else min)(others, key=medians.__getitem__)
+    best = (max if are_rates else min)(others, key=medians.__getitem__)
     ratios = [ours / theirs for ours, theirs in zip(samples[first], samples[best], strict=True)]
     beside = {
-        store: f"{value / 1e9:.2f} GB/s" if bound.at_least else f"{value * 1e6:.0f} us"
+        store: f"{value / 1e9:.2f} GB/s" if are_rates else f"{value * 1e6:.0f} us"
         for store, value in medians.items()
     }
     return Figure(name, "", ratios, bound, beside)

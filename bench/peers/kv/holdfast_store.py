@@ -1,4 +1,4 @@
-"""Holdfast with its default settings: one data node, blocking calls, verified checksums."""
+"""Holdfast with its default settings: blocking calls and verified checksums."""
 
 from __future__ import annotations
 
@@ -11,16 +11,21 @@ from bench.peers.kv.store import CAPACITY_BYTES, Buffer
 
 
 class HoldfastTcp:
-    """Over TCP. Every call builds its own segment list, as a user's does."""
+    """One data node over TCP. Every call builds its own segment list, as a user's does."""
 
     transport: Literal["tcp", "auto"] = "tcp"
+    data_nodes = 1
+    redundancy = "single"
+    arena_bytes = CAPACITY_BYTES
 
     def __init__(self, source: Buffer, destination: Buffer) -> None:
         self._stack = ExitStack()
-        layout = holdfast.LocalLayout(arena_mib=CAPACITY_BYTES >> 20)
+        layout = holdfast.LocalLayout(data_nodes=self.data_nodes, arena_mib=self.arena_bytes >> 20)
         local = self._stack.enter_context(holdfast.LocalCluster(layout))
         cluster = self._stack.enter_context(local.connect(transport=self.transport))
-        self._space = cluster.space("peers", block_bytes=source.block_bytes, create=True)
+        self._space = cluster.space(
+            "peers", block_bytes=source.block_bytes, redundancy=self.redundancy, create=True
+        )
         self._source = self._space.register(source.array)
         self._destination = self._space.register(destination.array)
 
@@ -48,3 +53,11 @@ class HoldfastSameHost(HoldfastTcp):
     """With the transport that a client chooses by itself on the data node's host."""
 
     transport = "auto"
+
+
+class HoldfastErasureCoded(HoldfastTcp):
+    """With the engines' default redundancy, which is ec:4+2 on six data nodes."""
+
+    data_nodes = 6
+    redundancy = "auto"
+    arena_bytes = CAPACITY_BYTES // 4  # Each node holds a quarter of every block.
