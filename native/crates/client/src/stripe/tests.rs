@@ -56,7 +56,7 @@ fn a_finished_operation_leaves_no_copies_queued() {
     let (client, operation) = waiting();
     let mut state = client.lock().expect("open");
     let mut running = state.operations.take(operation.token()).expect("it waits");
-    let request = Box::new(running.request(Target::new(1, None), vec![0]));
+    let request = Box::new(running.request((Target::new(1, None), vec![0]).into()));
     state.operations.insert(running);
     let block = CopyBlock {
         at: 0,

@@ -2,14 +2,17 @@
 
 use std::time::Instant;
 
-use holdfast_client::{Client, OperationKind};
+use holdfast_client::{Client, OperationKind, TransportChoice};
 use holdfast_wire::KeyStatus;
 
+use crate::support::real::{BOOT, RealNode};
 use crate::support::scripted::{Behaviour, ScriptedNode};
 use crate::support::striped::{
-    DEADLINE_MS, counter, fill_up, get, nodes, rotated, scheme, striped_with,
+    DEADLINE_MS, counter, fill_up, get, nodes, put, rotated, scheme, striped_with,
 };
-use crate::support::{Memory, PATIENCE, config, eventually, keys_of, random_bytes, start};
+use crate::support::{
+    Memory, PATIENCE, client, config, eventually, keys_of, map, random_bytes, start,
+};
 
 const BLOCK: usize = 1 << 20;
 const BLOCKS: usize = 12;
@@ -95,4 +98,23 @@ fn no_thread_writes_for_a_get_that_was_cancelled() {
         read(&client, &bytes);
         assert!(target.bytes().iter().all(|byte| *byte == 0));
     }
+}
+
+#[test]
+fn workers_copy_for_one_large_get_from_shared_memory() {
+    let node = RealNode::start(1, 64);
+    let mut config = config();
+    (config.transport, config.boot_id) = (TransportChoice::SharedMemory, BOOT.to_owned());
+    let only_node = map(1, std::slice::from_ref(&node.entry), &[]);
+    let client = client(config, BLOCK as u32, 1, only_node);
+    let bytes = random_bytes(BLOCK * BLOCKS, 8);
+    assert_eq!(
+        put(&client, &keys_of(BLOCKS, 8), &bytes),
+        [KeyStatus::Stored; BLOCKS]
+    );
+    let before = counter(&client, "worker_turns");
+    eventually("a worker takes a turn", || {
+        read(&client, &bytes);
+        (counter(&client, "worker_turns") > before).then_some(())
+    });
 }
