@@ -1,7 +1,7 @@
 """The share of a prompt that a decoder computes again, behind a slow link.
 
 Two `vllm serve` with the connector's defaults stand behind the proxy of the guide, and reach the
-cluster through one limited link. The prefill is faster than the link, so each request reaches the
+cluster through one limited link. A prompt has 4 MB of KV on average, so its request reaches the
 decoder before its blocks are stored.
 
 vLLM always computes a prompt's last token, to sample from it. The figure leaves that token out, and
@@ -63,9 +63,7 @@ def _serve(
     spec: EngineSpec, asked: list[Prompt], directory: Path
 ) -> tuple[Mapping[str, float], float]:
     """Returns the growth of the decoder's counters, and the seconds that the prompts took."""
-    # Without a process of its own for the worker, a server starts in two thirds of the time.
-    options = {"block_size": _BLOCK_TOKENS, "distributed_executor_backend": "uni"}
-    request = {"spec": spec.arguments() | options}
+    request = {"spec": spec.arguments() | {"block_size": _BLOCK_TOKENS}}
     with ExitStack() as stack:
         drivers = []
         for name in ("prefill", "decode"):

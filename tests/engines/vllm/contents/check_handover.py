@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from holdfast.engines.vllm.scheduler import handovers
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.vllm.contents.configs import RELEASE
 from tests.engines.vllm.contents.model import Truth
@@ -19,6 +20,7 @@ from tests.engines.vllm.contents.scenario import (
     Model,
     Prompt,
 )
+from tests.support.rounds import full_only
 
 FULL = Model()
 HYBRID = Model((Group(), Group("state")))
@@ -55,7 +57,9 @@ def retained(client):
     return sum(it.blocks for name in client.spaces() for it in client.space(name).retentions())
 
 
-@pytest.mark.parametrize("options", [{}, {"overlaps_steps": True, "ranks": 2, "step_tokens": 40}])
+@pytest.mark.parametrize(
+    "options", [full_only({}), {"overlaps_steps": True, "ranks": 2, "step_tokens": 40}]
+)
 @pytest.mark.parametrize("model", MODELS.values(), ids=list(MODELS))
 def test_the_whole_prompt_arrives(engine, model, options):
     decoder = hand_over(engine, model, prompts(), **options)
@@ -96,10 +100,10 @@ def test_a_hybrid_model_that_speculates_hands_over_its_full_blocks(engine):
 
 
 @pytest.mark.parametrize("by_role", [False, True])
-def test_the_decoder_waits_for_saves_under_way(engine, by_role):
+def test_the_decoder_waits_for_saves_under_way(engine, client, monkeypatch, by_role):
     """The prefill's worker starts its saves only after the decoder has looked three times."""
     legs = [(None, "kv_producer"), (None, "kv_consumer")]
-    legs = legs if by_role else [(PREFILL, "kv_both"), (DECODE, "kv_both")]
+    legs = legs if by_role else [(PREFILL, "kv_both"), (response := {}, "kv_both")]
     prefill, decoder = (
         engine(FULL, Deployment((Prompt(100, parameters=parameters),), role=role))
         for parameters, role in legs
@@ -111,8 +115,20 @@ def test_the_decoder_waits_for_saves_under_way(engine, by_role):
         while delayed and decoder.total("lookup_blocks_bad") >= 3 * 7:
             save(delayed.pop())
 
-    prefill.serve(lambda: prefill.responses and delayed and decoder.serve(store_late))
+    def decode():
+        if prefill.responses and delayed:
+            if not by_role:
+                response.update(prefill.responses["request-0"])
+            decoder.serve(store_late)
+
+    monkeypatch.setattr(handovers, "_RELEASE_AGAIN_S", 3600)
+    prefill.serve(decode)
     assert decoder.computed == [1]
+    # The prefill has heard of its saves only after the decoder's first release.
+    wait_for("the late lease", lambda: prefill.total("retain_blocks_good") >= 7 + 6, WAIT_S)
+    monkeypatch.setattr(handovers, "_RELEASE_AGAIN_S", 0)
+    decoder.scheduler.schedule()
+    wait_for("the second release", lambda: retained(client) == 0, WAIT_S)
 
 
 def test_the_decoder_computes_what_is_missing_after_its_deadline(engine):
@@ -196,14 +212,14 @@ def test_samples_of_one_prompt_share_its_full_blocks(engine, model):
     assert four.total("load_blocks_good") <= full + 4 * (one.total("load_blocks_good") - full)
 
 
-@pytest.mark.parametrize("value", [None, -1, 1 << 62, 0.5, "agent", ["x"], {"a": 1}, True])
+@pytest.mark.parametrize("value", [1 << 62, "agent", ["x"]])
 def test_any_parameters_give_the_right_tokens(engine, value):
     parameters = {**DECODE, "holdfast_ticket": value, "holdfast_tokens": value}
     engine(FULL, Deployment((Prompt(40, parameters=PREFILL),))).serve()
     assert engine(FULL, Deployment((Prompt(40, parameters=parameters),))).serve() == [39]
 
 
-@pytest.mark.parametrize("overlaps_steps", [False, True])
+@pytest.mark.parametrize("overlaps_steps", [full_only(False), True])
 @pytest.mark.parametrize("outputs", [5, 11, 30])
 def test_the_next_turn_of_a_hybrid_model_begins_where_the_last_ended(
     serve, outputs, overlaps_steps

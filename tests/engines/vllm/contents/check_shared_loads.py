@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.engines.vllm.contents.scenario import BLOCK, Deployment, Group, Model, Prompt
+from tests.support.rounds import full_only
 
 FULL = Model()
 WINDOW = Model((Group(), Group("window", 17)))
@@ -19,7 +20,9 @@ def loading(engine, model, stored, asked, **named):
     return second
 
 
-@pytest.mark.parametrize("options", [{}, {"overlaps_steps": True, "polls": True, "loads_max": 4}])
+@pytest.mark.parametrize(
+    "options", [full_only({}), {"overlaps_steps": True, "polls": True, "loads_max": 4}]
+)
 @pytest.mark.parametrize(
     ("model", "blocks"), [(FULL, 7), (WINDOW, 8), (STATE, 8), (Model((Group("window", 17),)), 1)]
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import compress
 from threading import Event
 
 import numpy as np
@@ -74,7 +75,7 @@ class Lookup:
 
     def stored(self, group: int) -> list[bytes]:
         """Returns the keys of the stored blocks of one group. The lookup must be done."""
-        return [self.keys[group][place] for place in np.flatnonzero(self.found(group))]
+        return list(compress(self.keys[group], self.found(group)))
 
     def cancel(self) -> None:
         for call in self._calls:

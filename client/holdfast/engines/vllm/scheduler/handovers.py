@@ -5,12 +5,14 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.hints import Hints
+from holdfast.engines._core.leases import ORDERS_MAX
 from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines.vllm import patches
 from holdfast.engines.vllm.scheduler.groups import KvGroup
@@ -28,6 +30,9 @@ _TICKET_FORM = re.compile("[0-9a-f]{32}")
 _POLL_S_MIN = 0.005
 _POLL_SHARE = 8
 """A decoder pauses between lookups for 1/N of the time that it has waited so far."""
+_RELEASE_AGAIN_S = 5.0
+"""A prefill retains a block only after its step, which may be after the decoder has loaded it. So a
+decoder releases each lease a second time, this much later."""
 
 
 @dataclass(slots=True)
@@ -86,6 +91,7 @@ class Handovers:
         self._saving = settings.save
         self._wait_s = settings.handover_wait_ms / 1000
         self._retain_s = min(settings.handover_retain_s, settings.retain_s_max)
+        self._released: deque[tuple[float, str]] = deque(maxlen=ORDERS_MAX)
         self._markers = Markers(connection) if role in ("kv_producer", "kv_consumer") else None
 
     def arrived(self, record: Record, parameters: Mapping[str, Any]) -> None:
@@ -172,6 +178,13 @@ class Handovers:
             missed = max(0, handover.tokens - computed)
             self._connection.counters.add("handover_tokens_missed", missed)
             self._end(handover)
+            if handover.ticket is not None:
+                self._released.append((self._clock(), handover.lease))
+
+    def poll(self) -> None:
+        """Repeats the releases that are due."""
+        while self._released and self._released[0][0] + _RELEASE_AGAIN_S <= self._clock():
+            self._leases.retain(self._released.popleft()[1], 0, {})
 
     def computed(self, record: Record, tokens: int, table: BlockTable) -> None:
         """Saves a prefill's tail if `tokens` cover its prompt. No step may compute more."""
@@ -200,8 +213,8 @@ class Handovers:
         is_answered = handover.is_over and request.num_tokens > request.num_prompt_tokens
         is_stored = bool(self._spaces.handles()) and not self._connection.breaker.failing
         if not (handover.is_prefill and is_answered and is_stored) or record.stopped:
-            # A decoder releases again, because a busy prefill may retain its last blocks late.
-            self._end(handover)
+            if handover.is_prefill or not handover.is_over:
+                self._end(handover)
             record.handover = None
             return None
         if self._retain_s:

@@ -161,8 +161,8 @@ class HitFinder:
         if search is not None and search.probe is not None:
             if not search.probe.done():
                 return False
-            stored = np.flatnonzero(search.probe.outcome().good)
-            search = self._search(search.candidates[stored[-1]]) if len(stored) else TailSearch()
+            stored = np.flatnonzero(search.probe.outcome().good).tolist()
+            search = self._search(search.candidates[stored[-1]]) if stored else TailSearch()
             record.search = search
         return search is None or search.lookup is None or search.lookup.done()
 

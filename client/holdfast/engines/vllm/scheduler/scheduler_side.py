@@ -236,6 +236,7 @@ class SchedulerSide:
                 if self._tails.serve_turns:
                     self._tails.offered(record, offered)
         self.shared_loads.prune()
+        self._handovers.poll()
         self._warmer.poll()
         self._step += 1
         self._cost_model.step_begins(self._step, scheduled)
