@@ -7,17 +7,15 @@ import re
 import secrets
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.hints import Hints
 from holdfast.engines._core.leases import ORDERS_MAX
-from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines.vllm import patches
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.engines.vllm.scheduler.markers import Markers
-from holdfast.engines.vllm.scheduler.record import BlockTable, Record, skips_reading
+from holdfast.engines.vllm.scheduler.record import BlockTable, Handover, Record, skips_reading
 from holdfast.engines.vllm.scheduler.save_planner import SavePlanner
 from holdfast.engines.vllm.scheduler.sessions import Sessions
 from holdfast.engines.vllm.scheduler.spaces import Spaces
@@ -33,31 +31,6 @@ _POLL_SHARE = 8
 _RELEASE_AGAIN_S = 5.0
 """A prefill retains a block only after its step, which may be after the decoder has loaded it. So a
 decoder releases each lease a second time, this much later."""
-
-
-@dataclass(slots=True)
-class Handover:
-    """One request's part in a handover."""
-
-    is_prefill: bool
-    tokens: int
-    """The length of the prefix that is handed over."""
-    is_announced: bool
-    """Whether parameters or a marker say that the other engine takes part."""
-    ticket: str | None = None
-    """Names the lease that protects the blocks."""
-    marker: bytes | None = None
-    """The marker's key, if the request came without parameters."""
-    marking: PendingCall | None = None
-    """The prefill's put of the marker, or the decoder's lookup of it."""
-    is_over: bool = False
-    """Whether the prefill has planned all its saves, or the decoder has begun to compute."""
-    poll_at: float | None = None
-    """When a waiting decoder repeats its lookup."""
-
-    @property
-    def lease(self) -> str:
-        return f"handover-{self.ticket}"
 
 
 class Handovers:

@@ -3,35 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
 
 from holdfast.engines._core.parts import part_suffixes
-from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines.vllm.scheduler.block_lookup import Lookup
 from holdfast.engines.vllm.scheduler.groups import KvGroup, longest_hit
 from holdfast.engines.vllm.scheduler.holds import Holds
 from holdfast.engines.vllm.scheduler.record import BlockTable, Record
 from holdfast.engines.vllm.scheduler.save_planner import SavePlanner
 from holdfast.engines.vllm.scheduler.spaces import Spaces
-from holdfast.engines.vllm.scheduler.tails import Tail, Tails
+from holdfast.engines.vllm.scheduler.tail_keys import Tail, TailSearch
+from holdfast.engines.vllm.scheduler.tails import Tails
 from holdfast.engines.vllm.step import Blocks
 
 Masks = Sequence[npt.NDArray[np.bool_]]
-
-
-@dataclass(slots=True)
-class TailSearch:
-    """A request's search for a tail. A decoder knows its length. A next turn does not, and first
-    probes one space for a tail of each possible length."""
-
-    candidates: Sequence[Tail] = ()
-    probe: PendingCall | None = None
-    tail: Tail | None = None
-    lookup: Lookup | None = None
-    """The lookup of all blocks of `tail`."""
 
 
 class HitFinder:

@@ -6,16 +6,14 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from holdfast.engines._core.hints import Hints
+from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines.vllm.media import names_contents
 from holdfast.engines.vllm.scheduler.block_lookup import Lookup
+from holdfast.engines.vllm.scheduler.tail_keys import TailSearch
 from holdfast.engines.vllm.step import Adapter
-
-if TYPE_CHECKING:
-    from holdfast.engines.vllm.scheduler.handovers import Handover
-    from holdfast.engines.vllm.scheduler.hit_finder import TailSearch
 
 BlockTable = Sequence[Sequence[int]]
 """The ids of a request's blocks, by KV group."""
@@ -88,6 +86,31 @@ class Hashing:
             if self.counts_media or not names_contents(item.identifier.removeprefix(prefix)):
                 return int(max(0, item.mm_position.offset - self.lookahead_tokens) // self.tokens)
         return sys.maxsize
+
+
+@dataclass(slots=True)
+class Handover:
+    """One request's part in a handover."""
+
+    is_prefill: bool
+    tokens: int
+    """The length of the prefix that is handed over."""
+    is_announced: bool
+    """Whether parameters or a marker say that the other engine takes part."""
+    ticket: str | None = None
+    """Names the lease that protects the blocks."""
+    marker: bytes | None = None
+    """The marker's key, if the request came without parameters."""
+    marking: PendingCall | None = None
+    """The prefill's put of the marker, or the decoder's lookup of it."""
+    is_over: bool = False
+    """Whether the prefill has planned all its saves, or the decoder has begun to compute."""
+    poll_at: float | None = None
+    """When a waiting decoder repeats its lookup."""
+
+    @property
+    def lease(self) -> str:
+        return f"handover-{self.ticket}"
 
 
 @dataclass(slots=True)

@@ -6,41 +6,16 @@ import hashlib
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.engines.vllm.scheduler.holds import Holds
 from holdfast.engines.vllm.scheduler.record import BlockTable, BoundaryState, Hashing, Record
 from holdfast.engines.vllm.scheduler.save_planner import SavePlanner
 from holdfast.engines.vllm.scheduler.spaces import Spaces
-from holdfast.engines.vllm.step import Blocks
+from holdfast.engines.vllm.scheduler.tail_keys import Tail
 
 _GAIN_SHARE = 8
 """A tail is stored for the next turn only if it saves computing 1/N of a block."""
-
-
-@dataclass(frozen=True, slots=True)
-class Tail:
-    """The blocks of a prefix of `tokens` tokens after `start`, the last multiple of `align`."""
-
-    start: int
-    tokens: int
-    digest: bytes
-    """Covers everything that the KV of the prefix depends on."""
-
-    def key(self, place: int) -> bytes:
-        return self.digest[:28] + place.to_bytes(4, "big")
-
-    def places(self, group: KvGroup) -> range:
-        """Returns the positions of the group's blocks that the next token attends to."""
-        first = max(self.start // group.block_tokens, group.first_needed(self.tokens))
-        return range(first, -(-self.tokens // group.block_tokens))
-
-    def blocks(self, group: KvGroup, ids: Sequence[int]) -> Blocks:
-        """Returns those blocks. `ids` are the engine's blocks at `places`."""
-        places = self.places(group)
-        keys = tuple(map(self.key, places))
-        return Blocks(group.number, keys, tuple(ids), places.start, is_tail=True)
 
 
 class Tails:
