@@ -228,14 +228,12 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         if self._vllm_config.cache_config.enable_prefix_caching:
             adopt = partial(patches.adopt_cached_blocks, self._kv_cache_manager)
             self._scheduler.shared_loads.adopt = adopt
-        # An engine that zeroes freed blocks could do so before the workers have cancelled their
-        # saves. So in such an engine, a reset does not release the blocks that are being saved.
         zeroes = self._kv_cache_config.needs_kv_cache_zeroing
-        release = None if zeroes else self._scheduler.release_all
+        resetting = partial(self._scheduler.resetting, zeroes=zeroes)
         # Beside other connectors, KV of earlier weights remains until those are reset too.
         after = self._scheduler.doubt if self._nested else self._scheduler.emptied
         try:
-            patches.watch_resets(gpu_block_pool, release, after)
+            patches.watch_resets(gpu_block_pool, resetting, after)
         except Unsupported as error:
             self._refuse(str(error))
 

@@ -8,6 +8,7 @@ and logs why. vLLM's modules are imported late, because each process needs only 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager
 from copy import copy, deepcopy
 from functools import cache, wraps
 from importlib.util import find_spec
@@ -201,16 +202,18 @@ def _wrap_engine_core() -> None:
     EngineCore.reset_prefix_cache = reset_prefix_cache
 
 
-def watch_resets(pool: Any, before: Callable[[], None] | None, after: Callable[[], None]) -> None:
-    """Calls `before` ahead of each reset of a BlockPool, and `after` if it has succeeded. A reset
-    fails while the connector holds a block that it is saving."""
+def watch_resets(
+    pool: Any, around: Callable[[], AbstractContextManager[None]], after: Callable[[], None]
+) -> None:
+    """Runs each reset of a BlockPool within `around`, and calls `after` if it has succeeded. A
+    reset fails while the connector holds a block that it is saving."""
     _require(pool, "reset_prefix_cache")
     reset = pool.reset_prefix_cache
 
     def reset_prefix_cache() -> Any:
-        if before is not None:
-            before()
-        if is_empty := reset():
+        with around():
+            is_empty = reset()
+        if is_empty:
             after()
         return is_empty
 

@@ -236,3 +236,30 @@ def test_a_next_turn_without_the_answer_begins_at_the_state_that_vllm_keeps(serv
 
     first, second = Deployment((Prompt(75, outputs=30),)), Deployment((Prompt(120),))
     assert serve(HYBRID, first, second, edit=finer_hashes) == [[0], [72]]
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_the_save_of_a_tail_does_not_make_a_reset_fail(engine, is_sent):
+    def zeroing(_config, cache):
+        if RELEASE >= (0, 35) and not cache.needs_kv_cache_zeroing:
+            cache.needs_kv_cache_zeroing = True
+
+    hybrid, resets = engine(HYBRID, Deployment((Prompt(70, outputs=5),)), edit=zeroing), []
+    pool = hybrid.scheduler.kv_cache_manager.block_pool
+    free, worker = pool.get_num_free_blocks(), hybrid.workers[0]._worker
+    save, delayed = worker.save, []
+
+    def save_after_the_reset(step):
+        (delayed.append if hybrid.responses and not resets else save)(step)
+
+    def reset():
+        if hybrid.responses and not resets and bool(delayed) == is_sent:
+            resets.append((hybrid.scheduler.reset_prefix_cache(), pool.get_num_free_blocks()))
+            for step in delayed:
+                save(step)
+
+    worker.save = save_after_the_reset
+    hybrid.serve(reset)
+    ((is_empty, free_then),) = resets
+    assert is_empty and pool.get_num_free_blocks() == free
+    assert not is_sent or free_then < free

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -205,6 +206,18 @@ class Holds:
             self._release(held)
             given_up += sum(len(part.ids) for part in held.save.blocks)
         return given_up
+
+    @contextmanager
+    def lifted(self) -> Iterator[None]:
+        """Lets the held blocks count as free meanwhile. The engine must not allocate any."""
+        assert self._pool is not None
+        parts = (part for held in self._held.values() for part in held.save.blocks)
+        blocks = [self._pool.blocks[each] for part in parts for each in part.ids]
+        self._pool.free_blocks(blocks)
+        try:
+            yield
+        finally:
+            self._pool.touch(blocks)
 
     def heard(self, number: int, saved: Saved) -> tuple[Record, Save, Saved] | None:
         """Merges workers' results. After the last one, frees the blocks and returns the save."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -304,6 +305,18 @@ class SchedulerSide:
         self._counters.add("save_blocks_dropped/engine_reset", blocks)
         self._sessions.advance()
         self._leases.advance()
+
+    def resetting(self, *, zeroes: bool) -> AbstractContextManager[None]:
+        """Cancels all saves, and returns a context in which they do not make a reset fail.
+
+        An engine that `zeroes` freed blocks could do so before the workers have cancelled their
+        saves, so there the sent saves hold their blocks again afterwards.
+        """
+        if zeroes:
+            self._counters.add("save_blocks_dropped/engine_reset", self._holds.give_up())
+        else:
+            self.release_all()
+        return self._holds.lifted()
 
     def close(self) -> None:
         self._adapters.close()
