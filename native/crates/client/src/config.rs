@@ -71,7 +71,9 @@ impl ClientConfig {
             cluster,
             client,
             connections_per_node: 2,
-            threads: cores.min(THREADS_DEFAULT_MAX),
+            // Half of the cores are left to the application and the kernel, because a worker that
+            // waits for a core holds up the thread that it helps.
+            threads: (cores / 2).clamp(1, THREADS_DEFAULT_MAX),
             spin_us: None,
             operations_max: 4096,
             bytes_in_flight_max: 4 << 30,
