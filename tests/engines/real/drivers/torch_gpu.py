@@ -5,6 +5,7 @@ PyTorch's kernels do nothing there, so tensors are only ever filled and read by 
 
 import contextlib
 import json
+import logging
 import multiprocessing
 import sys
 import uuid
@@ -13,11 +14,16 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 
 import holdfast
+from holdfast.engines._core.counters import Counters
+from holdfast.engines.vllm.gpu.device_memory import device_memory_of
+from holdfast.engines.vllm.settings import VllmSettings
+from holdfast.engines.vllm.worker.kv_memory import Page
 from tests.engines.real.driven import RESULT
 from tests.support.cuda.simulated_cupy import SimulatedCupy
 
 cupy = SimulatedCupy()  # PyTorch must find the simulation when it is imported.
 import torch  # noqa: E402
+from torch.utils._python_dispatch import TorchDispatchMode  # noqa: E402
 
 BLOCK_BYTES = 1 << 20
 COUNT = 50
@@ -112,6 +118,25 @@ def in_a_forked_child(space, reach):
     return child.exitcode, round_trip(space, 0)
 
 
+def ranges_of_a_cleared_block():
+    """Returns the offset, length and value of each fill with which the connector zeroes a block."""
+    storage, fills = written_later(0).view(-1), []
+
+    class Fills(TorchDispatchMode):
+        def __torch_dispatch__(self, operation, _types, arguments=(), named=None):
+            if "fill_" in operation.__name__:
+                target, value = arguments
+                fills.append([target.data_ptr() - storage.data_ptr(), target.nbytes, int(value)])
+            return operation(*arguments, **named or {})
+
+    pages = {0: [Page(0, base=1000, stride=100, run_bytes=100, runs=2, run_stride=5000)]}
+    settings, log = VllmSettings(staging_bytes=2 << 20), logging.getLogger()
+    memory = device_memory_of([storage], 10, pages, settings, Counters(), log)
+    with contextlib.closing(memory), Fills():
+        memory.clear(0, 3)
+    return fills
+
+
 def main():
     reach = json.loads(sys.stdin.readline())
     with holdfast.connect(**reach) as cluster:
@@ -127,6 +152,7 @@ def main():
             checks[str(dtype)] = round_trip(space(), 0, dtype), True
         checks["a graph capture"] = beside_a_capture(space()), (True, 1, 0)
         checks["freed neighbors"] = after_its_neighbors_are_unmapped(space()), True
+        checks["a cleared block"] = ranges_of_a_cleared_block(), [[1300, 100, 0], [6300, 100, 0]]
         checks["a fork"] = in_a_forked_child(space(), reach), (0, True)
     is_expandable = any(it["is_expandable"] for it in torch.cuda.memory_snapshot())
     sys.stdout.write(RESULT + json.dumps({"checks": checks, "is_expandable": is_expandable}) + "\n")

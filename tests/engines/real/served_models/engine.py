@@ -30,6 +30,7 @@ from vllm.v1.worker.worker_base import WorkerBase
 from vllm.v1.worker.workspace import init_workspace_manager
 
 from holdfast.engines.vllm import HoldfastConnector
+from holdfast.engines.vllm.model import worker_models
 from holdfast.engines.vllm.worker import worker_setup
 from tests.engines.real.served_models.forward import Forward
 
@@ -73,6 +74,8 @@ def rank_zero_of(config):
         mock.patch("torch.distributed.new_group", lambda ranks, **_: new_group(ranks)),
         mock.patch.object(parallel_state, "GroupCoordinator", _WithoutCommunicators),
         mock.patch.object(parallel_state, "_node_count", return_value=1),
+        # The models have no weights, so a reset of the cache cannot have changed any.
+        mock.patch.object(worker_models, "models_digest", return_value=b"no weights"),
     ):
         distributed.init_distributed_environment(size, 0, local_rank=0, backend="fake")
         distributed.initialize_model_parallel(size)
