@@ -77,7 +77,7 @@ def replicated_head(bed: Bed) -> Iterator[Row]:
     model = fleet.model("one-head", hidden=128)
     asked = [Prompt(prompt(405, 1000))]
     references = fleet.references(asked, model=model)
-    spaces = len(bed.cluster.admin.list_spaces(bed.cluster.tenant))
+    spaces = _spaces_of_blocks(bed)
     engine = fleet.start("replicas", EngineSpec(model, fleet.kv(transport="tcp"), workers=WORKERS))
     _open_spaces(engine)
     before = _blocks_stored(bed)
@@ -88,8 +88,7 @@ def replicated_head(bed: Bed) -> Iterator[Row]:
     counted = Counted(single)
     verdict.outputs(single.generate(asked), references)
     verdict.hits_of(counted, asked[0].hit_tokens)
-    added = len(bed.cluster.admin.list_spaces(bed.cluster.tenant)) - spaces
-    verdict.equal("spaces of all three workers", added, 1)
+    verdict.equal("spaces of all three workers", _spaces_of_blocks(bed) - spaces, 1)
     yield verdict.row()
     verdict = Verdict("vllm: replicas of a head fetch it once")
     engine.reset()
@@ -101,6 +100,12 @@ def replicated_head(bed: Bed) -> Iterator[Row]:
     verdict.saw(f"the data nodes sent {ratio:.2f} times the stored bytes")
     verdict.holds("they sent at most 1.1 times", ratio <= 1.1)
     yield verdict.row()
+
+
+def _spaces_of_blocks(bed: Bed) -> int:
+    """Leaves out the space in which engines record the digests of their weights."""
+    spaces = bed.cluster.admin.list_spaces(bed.cluster.tenant)
+    return sum(not it.name.startswith("kv-weights-") for it in spaces)
 
 
 def _bytes_sent(bed: Bed, least: int) -> int:
