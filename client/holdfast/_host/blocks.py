@@ -39,7 +39,7 @@ class SharedGet(Pending[GetResult]):
         self._keys = list(map(bytes, np.asarray(keys) if isinstance(keys, memoryview) else keys))
         self._piece_blocks = max(1, PIECE_BYTES // space.block_bytes)
         pieces = [self._piece(it) for it in range(0, len(self._keys), self._piece_blocks)]
-        self._read = SharedRead(pieces, deadline_s, deadline_s)
+        self._read = SharedRead(pieces, deadline_s)
         try:
             self._segments.acquire()
         except NativeError as error:
@@ -80,6 +80,7 @@ class SharedGet(Pending[GetResult]):
     def _piece(self, first: int) -> Piece[GetResult]:
         space, segments, until_s = self._space, self._segments, self._until_s
         keys = self._keys[first : first + self._piece_blocks]
+        nbytes = len(keys) * space.block_bytes
         name = hashlib.sha256(b"space %d" % space.number)
         for key in keys:
             name.update(b" %d " % len(key) + key)
@@ -88,9 +89,13 @@ class SharedGet(Pending[GetResult]):
             blocks = buffer.blocks(space.block_bytes, range(len(keys)), offset_bytes=offset)
             left_s = max(_CALL_S_MIN, until_s - time.monotonic())
             found = space.get(keys, blocks, deadline=left_s)
-            return None if found.all_hit else found
+            if found.all_hit:
+                return None
+            # The whole piece is copied, and the place of a miss still has an earlier read's bytes.
+            place = np.frombuffer(buffer.memory, np.uint8, nbytes, offset)
+            place.reshape(len(keys), -1)[~found.hit_mask] = 0
+            return found
 
-        nbytes = len(keys) * space.block_bytes
         return Piece(name.digest(), nbytes, fetch, partial(_copy, segments.copy_from, first))
 
     def _joined(self) -> GetResult:

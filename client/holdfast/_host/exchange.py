@@ -15,7 +15,7 @@ from threading import Lock, Thread
 from typing import Any
 
 from holdfast._host.link import Address, Link
-from holdfast._host.offer import Offer, PeerBuffers
+from holdfast._host.offer import Offer, Owners
 from holdfast._host.shared_read import SharedRead
 from holdfast._memory.region import Region
 from holdfast.errors import Busy, Closed
@@ -35,6 +35,8 @@ _READS_AT_ONCE = 8
 _CLAIMS_MAX = 100
 _LISTEN_S = 0.001
 """A claim fails if another process has just made it. That one then needs a moment to listen."""
+_SILENCE_S = 1.0
+"""How long an owner may be silent before its readers fetch the piece themselves."""
 _ALIGN_BYTES = 4_096
 _POLL_S = 0.005
 """How often a read that has no room for its next piece checks whether another process has it."""
@@ -54,7 +56,7 @@ class Exchange:
         self._buffer_id = os.urandom(16)
         self._readers = self._all_readers = readers
         self._hold_s = hold_s
-        self._peers = PeerBuffers()
+        self._owners = Owners()
         self._offers: list[Offer] = []
         """In the order of their claims."""
         self._awaited: list[int] = []
@@ -95,7 +97,7 @@ class Exchange:
         self._loop.run_until_complete(self._linger())
         self._loop.close()
         self._fetchers.shutdown()
-        self._peers = PeerBuffers()
+        self._owners = Owners()
         self._buffer.close()
 
     async def _linger(self) -> None:
@@ -151,10 +153,10 @@ class Exchange:
         return start(self._fetch_alone(read, number))
 
     async def _copy(self, read: SharedRead[Any], number: int, link: Link) -> None:
+        nbytes, take = read.pieces[number].nbytes, partial(read.take, number)
         try:
-            async with asyncio.timeout(read.owner_s):
-                await self._peers.copy(link, read.pieces[number].nbytes, partial(read.take, number))
-        except OSError:  # It includes TimeoutError.
+            await self._owners.copy(link, nbytes, take, read.patience_s(_SILENCE_S))
+        except OSError:
             link.shut_down()
             await self._fetch_alone(read, number)
         else:
@@ -198,7 +200,7 @@ class Exchange:
             if missing is None and offer.is_listening:
                 assert self._buffer._sealed is not None
                 offer.publish(self._buffer_id, self._buffer._sealed.descriptor)
-                self._loop.call_later(self._hold_s, self._expire, offer)
+                self._loop.call_later(read.patience_s(self._hold_s), self._expire, offer)
             with memoryview(self._buffer.memory) as buffer:
                 read.take(number, buffer[offer.offset : offer.offset + offer.nbytes])
             read.settle(number, missing)

@@ -78,15 +78,22 @@ class Link:
             socket.MSG_NOSIGNAL,
         )
 
-    async def receive(self, descriptors: contextlib.ExitStack) -> tuple[bytes, list[int]]:
+    async def receive(
+        self, descriptors: contextlib.ExitStack, timeout_s: float | None = None
+    ) -> tuple[bytes, list[int]]:
         """Returns the next message and its descriptors, which `descriptors` will close."""
         loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
         loop.add_reader(self._end, is_readable.set)
         try:
-            await is_readable.wait()
+            with contextlib.suppress(TimeoutError):  # This process itself may have stalled.
+                async with asyncio.timeout(timeout_s):
+                    await is_readable.wait()
         finally:
             loop.remove_reader(self._end)
-        message, received, _, _ = socket.recv_fds(self._end, _MESSAGE_BYTES_MAX, 1)
+        try:
+            message, received, _, _ = socket.recv_fds(self._end, _MESSAGE_BYTES_MAX, 1)
+        except BlockingIOError:
+            raise TimeoutError("the other process is silent") from None
         for descriptor in received:
             descriptors.callback(os.close, descriptor)
         if not hmac.compare_digest(message[:_PROOF_BYTES], self._address.proof(self.process)):

@@ -1,6 +1,6 @@
 """Both sides of the exchange of one piece: its owner's offer, and a reader's copy.
 
-    reader: hello    owner: buffer and offset, once the piece is whole    reader: copied
+    reader: hello    owner: heartbeats, then buffer and offset of the whole piece    reader: copied
 
 The owner shuts every link down before it reuses a piece's memory. So if the reader can still send
 its last message, its copy is right.
@@ -17,10 +17,14 @@ import struct
 from collections.abc import Callable
 
 from holdfast._host.link import LINKS_MAX, Address, Link
-from holdfast_kvstore.runtime.lru import LruCache
 
 _PLACE = struct.Struct("16sQ")
 """The id of the owner's buffer, and the piece's offset in it."""
+_HEARTBEAT_S = 0.1
+_SHUNNED_S = 5.0
+"""For this long after an owner has fallen silent, nobody waits for its other pieces."""
+_MAPPED_S = 10.0
+"""A mapping saves page faults, but keeps the memory of a process that has ended."""
 
 
 class Offer:
@@ -89,7 +93,11 @@ class Offer:
         """Serves one reader. Its waits end, at the latest, when the offer is withdrawn."""
         with contextlib.suppress(OSError), contextlib.ExitStack() as descriptors:
             await link.receive(descriptors)
-            await self._is_settled.wait()
+            while not self._is_settled.is_set():
+                try:
+                    await asyncio.wait_for(self._is_settled.wait(), _HEARTBEAT_S)
+                except TimeoutError:
+                    link.send()
             if self._place is not None:
                 link.send(*self._place)
                 await link.receive(descriptors)
@@ -100,23 +108,38 @@ class Offer:
         self._changed(self)
 
 
-class PeerBuffers:
-    """The buffers of other processes, which stay mapped to save page faults."""
+class Owners:
+    """The other processes, as a reader knows them."""
 
     def __init__(self) -> None:
-        self._maps: LruCache[bytes, mmap.mmap] = LruCache(LINKS_MAX)
+        self._maps: dict[bytes, mmap.mmap] = {}
+        self._silent: set[int] = set()
 
-    async def copy(self, link: Link, nbytes: int, take: Callable[[memoryview], None]) -> None:
-        """Waits for the owner's piece, and passes it to `take`. Raises OSError if the owner has no
-        piece to give, or has withdrawn it meanwhile, so that `take` may have seen wrong bytes."""
+    async def copy(
+        self, link: Link, nbytes: int, take: Callable[[memoryview], None], silence_s: float
+    ) -> None:
+        """Waits for the owner's piece, and passes it to `take`.
+
+        Raises OSError if the owner has no piece to give or is silent for `silence_s`, and if it has
+        withdrawn the piece meanwhile, so that `take` may have seen wrong bytes.
+        """
+        if link.process in self._silent:
+            raise TimeoutError("the owner has been silent")
+        loop, message = asyncio.get_running_loop(), b""
         with contextlib.ExitStack() as descriptors:
             link.send()
-            message, received = await link.receive(descriptors)
+            while not message:
+                try:
+                    message, received = await link.receive(descriptors, silence_s)
+                except TimeoutError:
+                    self._silent.add(link.process)
+                    loop.call_later(_SHUNNED_S, self._silent.discard, link.process)
+                    raise
             buffer_id, offset = _PLACE.unpack(message)
-            if (buffer := self._maps.peek(buffer_id)) is None:
+            if buffer_id not in self._maps:
                 if not received:
                     raise ConnectionError("this process has no descriptors left")
-                buffer = mmap.mmap(received[0], 0, prot=mmap.PROT_READ)
-                self._maps.put(buffer_id, buffer)
-        take(memoryview(buffer)[offset : offset + nbytes])
+                self._maps[buffer_id] = mmap.mmap(received[0], 0, prot=mmap.PROT_READ)
+                loop.call_later(_MAPPED_S, self._maps.pop, buffer_id)
+        take(memoryview(self._maps[buffer_id])[offset : offset + nbytes])
         link.send()

@@ -31,9 +31,6 @@ from holdfast.errors import Closed, InvalidArgument
 from holdfast_kvstore.checks import check_deadline, check_integer
 from holdfast_kvstore.security.roles import read_token
 
-_OWNER_S = 60.0
-"""How long a read of a file waits for a process that is fetching a part of it."""
-
 
 class HostShare(Closing):
     """Lets the processes of a host that read the same bytes fetch them once. It is thread-safe.
@@ -43,7 +40,7 @@ class HostShare(Closing):
 
     Each process fetches a part into up to 128 MiB of its own memory, from which the others copy it.
     Only processes of one user and container share, and only if they have the same key, or the same
-    role and token. If another process fails, this one fetches by itself.
+    role and token. If another process stalls or dies, this one fetches by itself.
 
     Args:
         cluster: The cluster object that has opened the spaces and files.
@@ -70,7 +67,7 @@ class HostShare(Closing):
         self, space: Space, keys: Keys, segments: BlockMemory, *, deadline: float | None = None
     ) -> Pending[GetResult]:
         """Starts a get, as `space.futures.get` does. Blocks are shared among the calls that have
-        the same keys in the same order. Those that a stalled process is fetching time out.
+        the same keys in the same order.
 
         Raises:
             InvalidArgument: The space belongs to another cluster object, its blocks exceed 32 MiB,
@@ -110,7 +107,7 @@ class HostShare(Closing):
 
             return Piece(f"file {content} {at} {len(part)}".encode(), len(part), fetch, take)
 
-        read = SharedRead(list(map(piece, range(start, end, PIECE_BYTES))), _OWNER_S, None)
+        read = SharedRead(list(map(piece, range(start, end, PIECE_BYTES))))
         self._exchange.start(read)
         try:
             read.ended.result()  # Each of the read's waits has a deadline.

@@ -30,12 +30,8 @@ class Piece(Generic[F]):
 class SharedRead(Generic[F]):
     """The pieces of one call. Thread-safe."""
 
-    def __init__(
-        self, pieces: Sequence[Piece[F]], owner_s: float, deadline_s: float | None
-    ) -> None:
-        """After waiting `owner_s` for another process, this one fetches the piece itself."""
+    def __init__(self, pieces: Sequence[Piece[F]], deadline_s: float | None = None) -> None:
         self.pieces = pieces
-        self.owner_s = owner_s
         self.deadline_s = deadline_s
         self.outcomes: dict[int, F | None] = {}
         """What `Piece.fetch` has returned for each piece that is in the caller's memory."""
@@ -44,6 +40,10 @@ class SharedRead(Generic[F]):
         """Done once nothing touches the caller's memory. It has the error of a fetch, if any."""
         self._lock = Lock()
         self._is_over = False
+
+    def patience_s(self, most_s: float) -> float:
+        """Returns how long to wait for another process, so that time remains to do without it."""
+        return most_s if self.deadline_s is None else min(most_s, self.deadline_s / 3)
 
     def take(self, number: int, data: memoryview) -> None:
         with self._lock:

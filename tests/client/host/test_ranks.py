@@ -16,7 +16,7 @@ pytestmark = pytest.mark.process
 MIB = 1 << 20
 BLOCKS, BLOCK_BYTES = 24, MIB - 1000
 SAMPLES = contents(0, BLOCKS, BLOCK_BYTES)[:, ::1021].copy()
-ALL = list(range(BLOCKS))
+SOCKETS = Path("/proc/net/unix")
 
 
 @pytest.fixture(scope="module")
@@ -46,7 +46,7 @@ def claims_of(rank):
     own = set()
     for descriptor in Path(f"/proc/{rank.process.pid}/fd").iterdir():
         own.add(descriptor.resolve().name)
-    rows = [line.split() for line in Path("/proc/net/unix").read_text().splitlines()]
+    rows = [line.split() for line in SOCKETS.read_text().splitlines()]
     return {it[-1] for it in rows if it[-1].startswith("@holdfast/") and f"socket:[{it[6]}]" in own}
 
 
@@ -80,20 +80,20 @@ def test_a_rank_whose_peers_never_come_goes_on_alone(three, stored):
     assert three[0].ask("get", prompts=prompts)["digests"] == expected(prompts)
 
 
-def test_a_stalled_rank_causes_misses_and_the_pieces_of_a_dead_one_are_fetched_again(
-    flash_cluster, three, stored
+@pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL], ids=lambda it: it.name)
+def test_the_others_fetch_the_pieces_of_a_rank_that_stalls_or_dies(
+    flash_cluster, three, stored, fault
 ):
+    prompts = shuffled(1, seed=fault)
     with ranks_of(flash_cluster, 1) as (owner,):
-        together([owner, *three], "open", space=stored.name, processes=4, lag=WAIT_S)
-        with claimed_by(owner, flash_cluster, ALL):
-            owner.process.send_signal(signal.SIGSTOP)
-        missed = three[0].ask("get", prompts=[ALL[:16]], deadline=0.2)
-        assert missed["reasons"] == {"timed_out": 16}
-        three[1].start("get", prompts=[ALL])
-        address = min(claims_of(owner))
-        wait_for("the wait", lambda: Path("/proc/net/unix").read_text().count(address) > 2, WAIT_S)
-    response = three[1].response()
-    assert (response["reasons"], response["digests"]) == ({}, expected([ALL]))
+        together([owner, three[0]], "open", space=stored.name, processes=2, lag=WAIT_S)
+        with claimed_by(owner, flash_cluster, prompts[0]):
+            three[0].start("get", prompts=prompts)
+            address = min(claims_of(owner))
+            wait_for("a reader", lambda: SOCKETS.read_text().count(address) > 1, WAIT_S)
+            owner.process.send_signal(fault)
+        response = three[0].response()
+    assert (response["reasons"], response["digests"]) == ({}, expected(prompts))
 
 
 @pytest.mark.parametrize("experts", [["", "", ""], ["expert0", "expert1", "expert2"]])

@@ -9,6 +9,7 @@ import pytest
 
 import holdfast
 from holdfast import HostShare, Plane, Segments, Status
+from holdfast._host import offer
 from holdfast._host.shared_read import SharedRead
 from holdfast.errors import Closed, InvalidArgument
 from holdfast.local_cluster.waiting import wait_for
@@ -93,6 +94,25 @@ def test_a_miss_is_not_remembered(member, stored):
     put_blocks(stored, BLOCKS, 2)
     assert second.start(first=2).result().all_hit
     assert np.array_equal(second.place, contents(2, BLOCKS, BLOCK_BYTES))
+
+
+def test_a_miss_brings_no_bytes_of_an_earlier_read(member):
+    first = member(lag=0.001)
+    first.fetched_blocks()
+    wait_for("the end of the offer", lambda: not first.share._exchange._offers, WAIT_S)
+    first.place[:] = 0
+    assert first.start(first=100).result().hits == 0 and not first.place.any()
+
+
+def test_the_buffer_of_another_process_does_not_stay_mapped(member, monkeypatch):
+    monkeypatch.setattr(offer, "_MAPPED_S", 0.001)
+    owner, reader = member(), member()
+    assert [owner.fetched_blocks(), reader.fetched_blocks()] == [BLOCKS, 0]
+    wait_for("the unmapping", lambda: not reader.share._exchange._owners._maps, WAIT_S)
+
+
+def test_the_wait_for_other_processes_leaves_time_for_the_fetch():
+    assert [SharedRead([], it).patience_s(2) for it in (None, 1.5, 60)] == [2, 0.5, 2]
 
 
 def test_a_copy_that_the_owner_has_overtaken_is_discarded(member, monkeypatch):

@@ -150,6 +150,41 @@ def test_a_partial_block_that_is_lost_is_computed(engine):
     assert hand_over(engine, FULL, [Prompt(100)], lost=frozenset({6})).computed == [4]
 
 
+def test_a_block_that_failed_to_load_is_tried_again_in_the_next_handover(engine):
+    prefill = engine(FULL, Deployment((Prompt(100, branch=70, parameters=PREFILL),)))
+    prefill.serve()
+    asked = (Prompt(100, branch=70, parameters=DECODE),)
+    losing = Deployment(asked, role="kv_consumer", lost=frozenset({3}), prefix_caching=False)
+    decoder = engine(FULL, losing)
+    decoder.serve()
+    assert decoder.computed == [100 - 3 * 16]
+    prefill.serve_next(Prompt(100, branch=80, parameters=PREFILL))
+    decoder.serve_next(Prompt(100, branch=80, parameters=DECODE), lost=frozenset())
+    assert decoder.computed == [1]
+
+
+@pytest.mark.parametrize(("length", "role"), [(97, "kv_both"), (100, "kv_producer")])
+def test_a_prefill_stores_an_evicted_state_from_its_own_cache(engine, client, length, role):
+    by_role = role == "kv_producer"
+    prompt = Prompt(length, parameters=None if by_role else PREFILL)
+    prefill, keys = engine(HYBRID, Deployment((prompt,), role=role)), []
+    worker = prefill.workers[0]._worker
+    save = worker.save
+
+    def noted(step):
+        keys.extend(key for each in step.saves for part in each.blocks for key in part.keys)
+        save(step)
+
+    worker.save = noted
+    prefill.serve()
+    for name in client.spaces():
+        client.space(name).delete(keys)
+    prefill.serve_next(prompt)
+    asked = (replace(prompt, parameters=prefill.responses["request-0"]),)
+    decoder = engine(HYBRID, Deployment(asked, role="kv_consumer" if by_role else role))
+    assert decoder.serve() == [96]
+
+
 def test_the_cost_model_declines_no_handover(engine, monkeypatch):
     monkeypatch.setattr(
         "holdfast.engines.vllm.scheduler.cost_model.CostModel.offers", lambda *_: False

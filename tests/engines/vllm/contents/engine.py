@@ -4,6 +4,7 @@ import inspect
 import itertools
 import time
 from collections import deque
+from dataclasses import replace
 from threading import Event
 from types import SimpleNamespace
 from unittest import mock
@@ -114,6 +115,12 @@ class Engine:
             assert length == each.prompt.length or each.prompt.parameters == PREFILL
             assert outputs == each.truth.tokens[length:][:count], self.wrong
         return [self._served[name].loaded for name in sorted(self._served)]
+
+    def serve_next(self, *prompts, **changes):
+        """Serves other prompts with the cache that the earlier ones have left."""
+        self._served.clear()
+        self._deployment = replace(self._deployment, prompts=prompts, **changes)
+        return self.serve()
 
     def _blocks(self):
         if not self._deployment.is_tight:

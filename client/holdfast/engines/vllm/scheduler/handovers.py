@@ -159,6 +159,14 @@ class Handovers:
         while self._released and self._released[0][0] + _RELEASE_AGAIN_S <= self._clock():
             self._leases.retain(self._released.popleft()[1], 0, {})
 
+    def resumes(self, record: Record, tokens: int, table_of: Callable[[], BlockTable]) -> None:
+        """Saves the states that a prefill hands over if it has found them in the engine's cache,
+        after `tokens`. The engine offers only the states that it computes."""
+        handover = record.handover
+        is_at_end = handover is not None and handover.is_prefill and tokens == handover.tokens
+        if is_at_end and self._tails.has_states and tokens == self._tails.aligned(tokens):
+            self._saves.plan_states(record, self._tails.states(tokens, table_of()))
+
     def computed(self, record: Record, tokens: int, table: BlockTable) -> None:
         """Saves a prefill's tail if `tokens` cover its prompt. No step may compute more."""
         handover = record.handover

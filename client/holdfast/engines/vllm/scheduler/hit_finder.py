@@ -64,7 +64,7 @@ class HitFinder:
             if group.kind == "full":
                 place = computed // group.block_tokens
                 next_key = self._saves.keys(group, record, place, place + 1)
-                if any((group.number, key) in self._failed for key in next_key):
+                if any(self._avoids(record, (group.number, key)) for key in next_key):
                     return True
         return False
 
@@ -73,14 +73,14 @@ class HitFinder:
         at least `computed`. Returns None while `lookup` or the search for a tail is pending."""
         if not lookup.done() or not self._is_settled(record):
             return None
-        found = [self._found(group, lookup) for group in self._groups]
+        found = [self._found(record, group, lookup) for group in self._groups]
         limit = record.request.num_tokens - (1 if self._leaves_last_token else 0)
         hit = longest_hit(self._groups, found, computed, limit, self._align)
         if record.search is None and self._tails.serve_turns:
             record.search = self._probe(record, found, hit)
             if not self._is_settled(record):
                 return None
-        return max(hit, self._tail_hit(record.search, found, computed))
+        return max(hit, self._tail_hit(record, found, computed))
 
     def blocks(
         self, record: Record, table: BlockTable, computed: int, end: int, kept: Mapping[int, int]
@@ -106,13 +106,20 @@ class HitFinder:
     def _allocated(self, ids: Sequence[int], places: range) -> list[int]:
         return [place for place in places if not self._holds.is_null(ids[place])]
 
-    def _found(self, group: KvGroup, lookup: Lookup) -> npt.NDArray[np.bool_]:
+    def _avoids(self, record: Record, block: tuple[int, bytes]) -> bool:
+        """Returns whether a block has recently failed to load. The decoder of a handover tries it
+        once anyway, because the prefill may just have stored it again."""
+        handover = record.handover
+        is_decode = handover is not None and handover.is_announced and not handover.is_prefill
+        return (record.load_failed or not is_decode) and block in self._failed
+
+    def _found(self, record: Record, group: KvGroup, lookup: Lookup) -> npt.NDArray[np.bool_]:
         found = lookup.found(group.number)
         for place in lookup.places[group.number]:
             block = (group.number, lookup.keys[group.number][place])
             if not found[place]:
                 self._stored.discard(block)
-            elif block in self._failed:
+            elif self._avoids(record, block):
                 found[place] = False
             else:
                 self._stored.add(block)
@@ -153,8 +160,9 @@ class HitFinder:
             record.search = search
         return search is None or search.lookup is None or search.lookup.done()
 
-    def _tail_hit(self, search: TailSearch | None, found: Masks, computed: int) -> int:
+    def _tail_hit(self, record: Record, found: Masks, computed: int) -> int:
         """Returns the tail's length if it and the full blocks that it needs are stored, or 0."""
+        search = record.search
         if search is None or search.tail is None or search.lookup is None:
             return 0
         tail = search.tail
@@ -162,7 +170,8 @@ class HitFinder:
             first = max(group.first_needed(tail.tokens), computed // group.block_tokens)
             before = stored[first : tail.start // group.block_tokens]
             has_failed = any(
-                (group.number, key) in self._failed for key in search.lookup.keys[group.number]
+                self._avoids(record, (group.number, key))
+                for key in search.lookup.keys[group.number]
             )
             if has_failed or not (before.all() and search.lookup.found(group.number).all()):
                 return 0

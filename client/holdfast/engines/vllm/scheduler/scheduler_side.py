@@ -372,13 +372,15 @@ class SchedulerSide:
         """Plans what follows from a step that computes `tokens` tokens of a request."""
         request = record.request
         begin, end = request.num_computed_tokens, request.num_computed_tokens + tokens
-        self._handovers.scheduled(record, is_first=not record.scheduled)
-        record.scheduled = True
+        is_first, record.scheduled = not record.scheduled, True
+        self._handovers.scheduled(record, is_first=is_first)
         self._prompts.scheduled(record)
         if self._may_save(record):
             if self._tails.serve_turns or (record.is_prefill and self._tails.are_stored):
                 self._tails.clear(record, begin, end, table_of)
             self._saves.plan(record, end, table_of)
+            if is_first:
+                self._handovers.resumes(record, begin, table_of)
             if record.is_prefill and request.max_tokens == 1:
                 self._handovers.computed(record, min(end, request.num_tokens), table_of())
 

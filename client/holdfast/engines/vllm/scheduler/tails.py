@@ -103,14 +103,18 @@ class Tails:
         uncleared, self._uncleared = tuple(self._uncleared), []
         return uncleared
 
-    def save(self, record: Record, tokens: int, computed: int, table: BlockTable) -> bool:
-        """Saves the tail of `tokens` tokens, and returns whether that was possible. The request has
-        `computed` tokens, and computes no more. Its states must be those after `tokens`."""
-        states = [
+    def states(self, tokens: int, table: BlockTable) -> list[BoundaryState]:
+        """Returns the blocks in which a request has its states after `tokens` tokens."""
+        return [
             BoundaryState(it.number, table[it.number][(tokens - 1) // it.block_tokens], tokens)
             for it in self._groups
             if it.kind == "state"
         ]
+
+    def save(self, record: Record, tokens: int, computed: int, table: BlockTable) -> bool:
+        """Saves the tail of `tokens` tokens, and returns whether that was possible. The request has
+        `computed` tokens, and computes no more. Its states must be those after `tokens`."""
+        states = self.states(tokens, table)
         record.saved_tail = tokens
         if any(self._holds.is_null(state.block) for state in states):
             return False
