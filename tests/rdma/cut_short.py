@@ -50,6 +50,10 @@ class Blocks:
             error.add_note(f"one more ended with {put()}; {self._connected.node_errors()}")
             raise
 
+    def is_reachable(self, names: list[bytes]) -> bool:
+        """A put cannot tell, because it succeeds while an owner is down."""
+        return set(self.space.exists(names).raw) <= {Status.HIT, Status.MISS}
+
     def get_under_way(self, deadline_s: float = LIMIT_S) -> holdfast.Pending[holdfast.GetResult]:
         """Returns when its first bytes have arrived."""
         self.read[:] = 0
@@ -174,7 +178,7 @@ def scenario_rdma_node_killed_in_a_put(cluster: RigCluster) -> None:
                     break
             with killed(cluster):
                 put = pending.result()
-            blocks.store()
+            wait_for("the node's return", lambda: blocks.is_reachable(names), LIMIT_S)
             blocks.read[:] = 0
             got = blocks.space.get(names, blocks.target)
             assert set(got.raw) == {Status.HIT, Status.MISS}, got

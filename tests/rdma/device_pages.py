@@ -20,10 +20,10 @@ LIMIT_S = 120
 
 
 @contextlib.contextmanager
-def worker(cluster: RigCluster, load_s: int = LIMIT_S) -> Iterator[Rig]:
+def worker(cluster: RigCluster, load_s: int = LIMIT_S, **more: str) -> Iterator[Rig]:
     with cluster.access.engine_settings() as settings:
         settings["load_deadline_ms"] = load_s * 1000
-        with contextlib.closing(Rig(settings, gpu_direct=True)) as rig:
+        with contextlib.closing(Rig(settings, gpu_direct=True, **more)) as rig:
             yield rig
 
 
@@ -90,7 +90,7 @@ def scenario_rdma_device_sleep(cluster: RigCluster) -> None:
 
 def scenario_rdma_device_node_stopped(cluster: RigCluster) -> None:
     """What other nodes have written by the deadline counts."""
-    with worker(cluster, load_s=8) as rig:
+    with worker(cluster, load_s=8, redundancy="single") as rig:
         await_queue_pairs(rig)
         blocks = rig.stored(range(4 * COUNT))
         cluster.data_nodes[0].pause()
