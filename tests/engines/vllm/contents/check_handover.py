@@ -81,11 +81,12 @@ def test_prefills_that_preempt_each_other(engine):
     assert decoder.total("handover_tokens_missed") == 0
 
 
-@pytest.mark.skipif(RELEASE < (0, 35), reason="hashes do not cover a drafter's lookahead")
-@pytest.mark.parametrize("lookahead", [1, 3])
-def test_a_drafter_leaves_its_lookahead_to_the_decoder(engine, lookahead):
-    model = Model((Group(), Group(heads=(2,))), lookahead)
-    assert hand_over(engine, model, prompts()[1:]).computed == [lookahead] * 6
+if RELEASE >= (0, 35):  # Earlier hashes do not cover a lookahead, so such drafters are refused.
+
+    @pytest.mark.parametrize("lookahead", [1, 3])
+    def test_a_drafter_leaves_its_lookahead_to_the_decoder(engine, lookahead):
+        model = Model((Group(), Group(heads=(2,))), lookahead)
+        assert hand_over(engine, model, prompts()[1:]).computed == [lookahead] * 6
 
 
 def test_a_model_without_partial_blocks_hands_over_its_full_ones(engine):
