@@ -178,7 +178,7 @@ chaos: install  ## a cluster, three sites, disaster recovery, an operator's mist
 
 # CASES= names (all).
 .PHONY: test-engines test-engines-core
-test-engines: engines  ## cases with the real engines (CASES=); writes build/engines.json
+test-engines: engines build/debian-python.stamp  ## cases with the real engines (CASES=); writes build/engines.json
 	@$(PYTHON) -m ops.programs engines || echo "the cases that need these programs will fail"
 	@$(PYTHON) -m tests.engines.real $(CASES)
 

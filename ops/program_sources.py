@@ -7,10 +7,8 @@ import fcntl
 import os
 import shutil
 import sys
-import sysconfig
 import tempfile
 import tomllib
-import venv
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -184,6 +182,8 @@ class Extra:
     extra: str
     pin: str
     """The release of one of its libraries, as `name==version`."""
+    base: str = sys.prefix
+    """The environment with the packages. An old release may need that of an older Python."""
 
     @property
     def package(self) -> str:
@@ -201,13 +201,15 @@ class Extra:
     def install(self) -> None:
         """Creates the environment, and installs what pyproject.toml lists for the extra."""
         folder = FOLDER.resolve() / self.package
-        venv.create(folder, clear=True, symlinks=True)
-        (packages,) = folder.glob("lib/python3*/site-packages")
-        ours = sysconfig.get_path("purelib")
-        (packages / "project.pth").write_text(f"import site; site.addsitedir({ours!r})\n")
+        base = _ROOT / self.base
+        create = (str(base / "bin" / "python"), "-m", "venv", "--clear", "--without-pip")
+        run((*create, str(folder)), INSTALL_LIMIT_S)
+        (packages,), (ours,) = (it.glob("lib/python3*/site-packages") for it in (folder, base))
+        (packages / "project.pth").write_text(f"import site; site.addsitedir({str(ours)!r})\n")
         project = tomllib.loads((_ROOT / "pyproject.toml").read_text())["project"]
-        pip = (str(folder / "bin" / "python"), "-m", "pip", "install", "--quiet", "--no-compile")
-        run((*pip, self.pin, *project["optional-dependencies"][self.extra]), INSTALL_LIMIT_S)
+        pip = (sys.executable, "-m", "pip", "--python", str(folder), "install", "--quiet")
+        wanted = (self.pin, *project["optional-dependencies"][self.extra])
+        run((*pip, "--no-compile", *wanted), INSTALL_LIMIT_S)
         (folder / "installed").touch()
 
 

@@ -102,10 +102,16 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "promtool": ("test", UnpackedDebian("prometheus")),
     "nixl": ("full", Wheel("nixl-cu12", "1.5.1")),
     "python@cuda12-newest": ("engines", Extra("cuda12", "cupy-cuda12x==14.3.0")),
-    "python@cuda12-oldest": ("engines", Extra("cuda12", "cupy-cuda12x==13.6.0")),
+    "python@cuda12-oldest": (
+        "engines",
+        Extra("cuda12", "cupy-cuda12x==13.6.0", "build/debian-python"),
+    ),
     "python@cuda13": ("test", Extra("cuda13", "cupy-cuda13x==14.2.0")),
     "python@cuda13-newest": ("engines", Extra("cuda13", "cupy-cuda13x==14.3.0")),
-    "python@cuda13-oldest": ("engines", Extra("cuda13", "cupy-cuda13x==13.6.0")),
+    "python@cuda13-oldest": (
+        "engines",
+        Extra("cuda13", "cupy-cuda13x==13.6.0", "build/debian-python"),
+    ),
     "python@torch": ("full", CondaForge("pytorch-cpu", "2.13.0", (_OUR_PYTHON, "numpy=2"))),
     "rclone": ("test", CondaForge("rclone", "1.73.3")),
     "rsync": ("test", CondaForge("rsync", "3.4.4")),
