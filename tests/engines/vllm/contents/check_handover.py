@@ -81,12 +81,16 @@ def test_prefills_that_preempt_each_other(engine):
     assert decoder.total("handover_tokens_missed") == 0
 
 
-if RELEASE >= (0, 35):  # Earlier hashes do not cover a lookahead, so such drafters are refused.
+@pytest.mark.parametrize("lookahead", [1, 3])
+def test_a_drafter_leaves_its_lookahead_to_the_decoder(engine, lookahead):
+    from tests.engines.vllm.contents.check_refusals import drafting
 
-    @pytest.mark.parametrize("lookahead", [1, 3])
-    def test_a_drafter_leaves_its_lookahead_to_the_decoder(engine, lookahead):
-        model = Model((Group(), Group(heads=(2,))), lookahead)
+    model = Model((Group(), Group(heads=(2,))), lookahead)
+    if RELEASE >= (0, 35):
         assert hand_over(engine, model, prompts()[1:]).computed == [lookahead] * 6
+    else:  # The hashes have no lookahead, so nothing may be handed over.
+        without = replace(model, lookahead=0)
+        assert hand_over(engine, without, [Prompt(100)], edit=drafting("mtp")).computed == [100]
 
 
 def test_a_model_without_partial_blocks_hands_over_its_full_ones(engine):
