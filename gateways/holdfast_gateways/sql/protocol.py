@@ -3,10 +3,6 @@
 The server sends a `Job`. The worker then sends frames, each a kind followed by a payload, until
 `DONE`. The server answers each `PULL` with a frame: `MESSAGE`, or `DONE` after the last request. If
 the caller has cancelled its upload, the server kills the worker instead.
-
-A worker allows a retry with `RETRY`, and forbids it again with `NO_RETRY`. If a call runs out of
-memory before it has replied and a retry is allowed, it is rerun in a new worker that spills to
-disk.
 """
 
 from __future__ import annotations
@@ -16,31 +12,7 @@ from multiprocessing.connection import Connection
 
 from holdfast.errors import QuotaExceeded
 
-MESSAGE, PULL, DONE, RETRY, NO_RETRY = b"m", b"p", b"d", b"r", b"n"
-MEMORY_LIMIT = {"limit": "memory"}
-"""The `details` of an out-of-memory error, after which a statement may be retried with spilling."""
-
-
-@dataclass(frozen=True, slots=True)
-class Attempt:
-    """The memory settings for one attempt to run a statement."""
-
-    pool_part: float
-    """The share of the memory that operators may reserve. They use more than they reserve."""
-    cache_part: float
-    """The share of the memory that caches chunks of files."""
-    batch_rows: int
-    sorts_in_place: bool = False
-    """Whether to sort in place, which needs less memory for long keys but more for string views."""
-
-
-ATTEMPTS = (
-    Attempt(0.5, 0.2, 8192),
-    Attempt(0.35, 0.02, 2048),
-    Attempt(0.35, 0.02, 512, sorts_in_place=True),
-    Attempt(0.35, 0.02, 64),
-)
-"""The attempts in order. The first does not spill; the last is slow, but handles very wide rows."""
+MESSAGE, PULL, DONE = b"m", b"p", b"d"
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +47,6 @@ class Job:
     is_java: bool
     """Whether the caller uses gRPC for Java, as the JDBC driver does."""
     wants_schema: bool
-    attempt: int = 0
-    """The number of earlier attempts that ran out of memory. It is an index into `ATTEMPTS`."""
     is_probed: bool = False
     """Whether an earlier worker has run the start-up checks of the libraries successfully."""
 
@@ -94,9 +64,7 @@ def receive(connection: Connection) -> tuple[bytes, bytes]:
 
 def out_of_memory(limits: QueryLimits, detail: str = "") -> QuotaExceeded:
     """Returns the error of a statement that exceeds the memory limit."""
-    error = QuotaExceeded(
+    return QuotaExceeded(
         f"the statement needs more memory than the limit of {limits.memory_bytes >> 20} MiB"
         f"{detail}: filter it, add a LIMIT, or run it on Spark or Daft through the Iceberg catalog"
     )
-    error.details = dict(MEMORY_LIMIT)
-    return error

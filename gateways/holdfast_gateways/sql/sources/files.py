@@ -64,8 +64,7 @@ def _text_source(scope: Scope, table: TextTable, partitions: Partitions) -> Sour
 
     return Source(
         schema,
-        lambda bounds: streamed(scope, schema, partial(batches, bounds)),
-        uses_bounds=bool(partitions.schema),
+        lambda scan: streamed(scope, schema, scan, partial(batches, scan.bounds)),
     )
 
 

@@ -12,7 +12,9 @@ import pyarrow as pa
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_gateways.sql.sources.parquet_scans import by_file
 from holdfast_gateways.sql.sources.source import Bound
+from holdfast_gateways.sql.syntax.tokens import literal
 
 Texts = Sequence[Mapping[str, str | None]]
 """For each file, the values in the names of its directories, by column."""
@@ -23,7 +25,6 @@ _TESTS: dict[str, Callable[[Any, Any], bool]] = {
     ">": operator.gt,
     ">=": operator.ge,
     "in": lambda value, values: value in values,
-    "prefix": str.startswith,
 }
 
 
@@ -93,6 +94,17 @@ class Partitions:
             for file, values in self._values.items()
             if all(_may_meet(values[bound.column], bound) for bound in known)
         }
+
+    def columns(self, files: Sequence[OpenFile]) -> list[str]:
+        """Returns the SQL of the partition columns, for one of DuckDB's scans of `files`."""
+
+        def written(value: pa.Scalar) -> str:
+            return literal(value.cast(pa.string()).as_py()) if value.is_valid else "NULL"
+
+        return [
+            by_file([written(self._values[file][it.name]) for file in files], it.type)
+            for it in self.schema
+        ]
 
 
 def _column(texts: Texts, name: str) -> pa.Array:

@@ -1,6 +1,6 @@
-"""An Iceberg table as a source, and its history of snapshots.
+"""An Iceberg table as a source.
 
-Manifests prune its files. DataFusion reads those whose columns only need to be renamed, widened or
+Manifests prune its files. DuckDB reads those whose columns only need to be renamed, widened or
 filled with nulls. pyiceberg reads the others, such as those with position deletes.
 """
 
@@ -10,36 +10,35 @@ import secrets
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime
-from functools import reduce
+from functools import partial
+from itertools import starmap
 
+import numpy as np
 import pyarrow as pa
-from datafusion import DataFrame, col
 from pyiceberg import expressions
 from pyiceberg.expressions.visitors import bind
 from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
 from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent
 from pyiceberg.schema import Schema
-from pyiceberg.table import DataScan, FileScanTask, Table
-from pyiceberg.table.snapshots import Snapshot
-from pyiceberg.utils.datetime import datetime_to_millis
+from pyiceberg.table import DataScan, FileScanTask
 
-from holdfast.errors import ConditionFailed, NotFound, Unsupported
-from holdfast_gateways.sql.sources import system
+from holdfast.errors import ConditionFailed, Unsupported
+from holdfast_gateways.sql.engine.types import plain_schema
 from holdfast_gateways.sql.sources.footers import footer_of
 from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_gateways.sql.sources.parquet_scans import ROW_INDEX, by_file, parquet_scan
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.snapshots import SUFFIX, snapshot_of, snapshots_source
 from holdfast_gateways.sql.sources.source import (
     BATCH_ROWS,
     Bound,
     Divisible,
+    Scan,
     Share,
     Source,
-    plain_schema,
-    plain_type,
+    no_rows,
     streamed,
 )
-from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.tables import VolumeFileIO, Warehouse
 from holdfast_gateways.tables.corrections import Planner, deleted_positions, read_batches
 
@@ -53,20 +52,10 @@ _PREDICATES = {
     ">": expressions.GreaterThan,
     ">=": expressions.GreaterThanOrEqual,
     "in": expressions.In,
-    "prefix": expressions.StartsWith,
 }
-SUFFIX = "$snapshots"
-_SCHEMA = pa.schema(
-    {
-        "committed_at": pa.timestamp("ms", "UTC"),
-        "snapshot_id": pa.int64(),
-        "parent_id": pa.int64(),
-        "operation": pa.string(),
-        "manifest_list": pa.string(),
-        "summary": pa.map_(pa.string(), pa.string()),
-        "is_current": pa.bool_(),
-    }
-)
+FILE, ROW = "#file", "#row"
+POSITION = pa.schema({FILE: pa.int64(), ROW: pa.int64()})
+"""The number of a row's file among those scanned, and its position among the file's live rows."""
 
 
 def arrow_schema(schema: Schema) -> pa.Schema:
@@ -99,7 +88,7 @@ def table_source(scope: Scope, volume: str, name: Names, share: Share | None) ->
         sizes = {(task.file.file_path, ""): task.file.file_size_in_bytes for task in tasks}
         return f"{table.metadata.table_uuid} {schema_id} {snapshot_id}", sizes
 
-    return Source(reader.arrow, reader.frame, files=files)
+    return Source(reader.arrow, lambda it: reader.rows(reader.tasks(it.bounds), it), files=files)
 
 
 class TableReader:
@@ -144,19 +133,32 @@ class TableReader:
                 "Spark, or rewrite its data files there"
             )
 
-    def frame(self, bounds: Sequence[Bound]) -> DataFrame:
-        tasks, scope = self.tasks(bounds), self._scope
-        groups: dict[Names, list[OpenFile]] = defaultdict(list)
-        others = []
-        for task, (file, names) in zip(tasks, scope.in_threads(self._open, tasks), strict=True):
+    def rows(self, tasks: list[FileScanTask], scan: Scan, has_positions: bool = False) -> str:
+        """Returns a SELECT of the files' live rows, optionally followed by their `POSITION`."""
+        scope, opened = self._scope, self._scope.in_threads(self._open, tasks)
+        schema = pa.schema([*self.arrow, *POSITION]) if has_positions else self.arrow
+        groups: dict[Names | None, list[int]] = defaultdict(list)
+        for number, (_, names) in enumerate(opened):
+            groups[names].append(number)
+
+        def select(names: Names | None, numbers: list[int]) -> str:
             if names is None:
-                others.append(task)
-            else:
-                groups[names].append(file)
-        frames = [self._native(files, names) for names, files in groups.items()]
-        if others or not frames:
-            frames.append(streamed(scope, self.arrow, lambda names: self.batches(others, names)))
-        return reduce(DataFrame.union, frames)
+                return streamed(scope, schema, scan, partial(self._numbered, tasks, numbers))
+            stored = pa.schema(zip(names, self.arrow.types, strict=True))
+            added = [by_file([*map(str, numbers)], pa.int64()), ROW_INDEX] if has_positions else []
+            return parquet_scan(scope, [opened[it][0] for it in numbers], stored, added)
+
+        return " UNION ALL ".join(starmap(select, groups.items())) or no_rows(schema)
+
+    def _numbered(
+        self, tasks: list[FileScanTask], numbers: list[int], names: Sequence[str]
+    ) -> Iterator[pa.RecordBatch]:
+        for number in numbers:
+            start = 0
+            for batch in self.batches([tasks[number]], names):
+                rows = np.arange(start, start := start + batch.num_rows)
+                files = pa.repeat(number, len(rows))
+                yield batch.append_column(FILE, files).append_column(ROW, pa.array(rows))
 
     def _open(self, task: FileScanTask) -> tuple[OpenFile, Names | None]:
         """Opens a data file. Also returns the names that the table's columns have in it, or None if
@@ -175,17 +177,11 @@ class TableReader:
                 if None in stored or has_value or spec.fields_by_source_id(field.field_id):
                     return file, None
                 names.append(f"absent {_UNIQUE} {field.field_id}")
-            elif field.field_type.is_primitive or _is_same_nesting(found.type, wanted.type):
+            elif _matches_by_name(found.type, wanted.type):
                 names.append(found.name)
             else:
                 return file, None
         return file, tuple(names)
-
-    def _native(self, files: Sequence[OpenFile], names: Names) -> DataFrame:
-        stored = pa.schema(zip(names, self.arrow.types, strict=True))
-        pairs = zip(names, self.arrow.names, strict=True)
-        columns = [col(quoted(old)).alias(new) for old, new in pairs]
-        return self._scope.read_parquet(files, stored).select(*columns)
 
     def batches(self, tasks: list[FileScanTask], names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Yields the live rows of files, in the same order whichever columns are named."""
@@ -203,50 +199,17 @@ def _id_of(field: pa.Field) -> int | None:
     return None if number is None else int(number)
 
 
-def _nested_ids(kind: pa.DataType) -> list[int | None]:
-    children = [kind.field(number) for number in range(kind.num_fields)]
-    return [each for child in children for each in (_id_of(child), *_nested_ids(child.type))]
-
-
-def _is_same_nesting(one: pa.DataType, other: pa.DataType) -> bool:
-    return plain_type(one) == plain_type(other) and _nested_ids(one) == _nested_ids(other)
-
-
-def snapshots_source(scope: Scope, table: Table) -> Source:
-    """Returns a row for each snapshot that has not expired."""
-
-    def row(it: Snapshot) -> dict[str, object]:
-        return {
-            "committed_at": it.timestamp_ms,
-            "snapshot_id": it.snapshot_id,
-            "parent_id": it.parent_snapshot_id,
-            "operation": it.summary.operation.value if it.summary is not None else None,
-            "manifest_list": it.manifest_list,
-            "summary": it.summary.additional_properties if it.summary is not None else None,
-            "is_current": it.snapshot_id == table.metadata.current_snapshot_id,
-        }
-
-    return system.row_source(scope, _SCHEMA, lambda _: map(row, table.snapshots()))
-
-
-def snapshot_of(table: Table, version: str) -> int:
-    """Returns the id of the snapshot with that tag, branch or id, or at that ISO 8601 time."""
-    snapshot = table.snapshot_by_name(version)
-    if snapshot is None and version.isdecimal():
-        snapshot = table.snapshot_by_id(int(version))
-    elif snapshot is None and (time := _time_of(version)):
-        snapshot = table.snapshot_as_of_timestamp(datetime_to_millis(time))
-        if snapshot is None:
-            raise NotFound(
-                f"table {table.name()[-1]} has no snapshot of {version}: it had no rows yet, or "
-                f'the snapshot has expired. "{table.name()[-1]}{SUFFIX}" lists the others.'
-            )
-    if snapshot is None:
-        raise NotFound(f"table {table.name()[-1]} has no snapshot, tag or branch {version!r}")
-    return snapshot.snapshot_id
-
-
-def _time_of(text: str) -> datetime | None:
-    with suppress(ValueError):
-        return datetime.fromisoformat(text)
-    return None
+def _matches_by_name(stored: pa.DataType, wanted: pa.DataType) -> bool:
+    """Returns whether DuckDB, which pairs nested fields by name, pairs those with the same id."""
+    if pa.types.is_map(wanted) and pa.types.is_map(stored):
+        pairs = [(stored.key_field, wanted.key_field), (stored.item_field, wanted.item_field)]
+    elif pa.types.is_struct(wanted) and pa.types.is_struct(stored):
+        by_name, ids = {it.name.lower(): it for it in stored}, {_id_of(it) for it in stored}
+        pairs = [(by_name[it.name.lower()], it) for it in wanted if it.name.lower() in by_name]
+        if not pairs or sum(_id_of(it) in ids for it in wanted) != len(pairs):
+            return False
+    elif hasattr(wanted, "value_field") and hasattr(stored, "value_field"):
+        pairs = [(stored.value_field, wanted.value_field)]
+    else:
+        return not (stored.num_fields or wanted.num_fields)
+    return all(_id_of(a) == _id_of(b) and _matches_by_name(a.type, b.type) for a, b in pairs)

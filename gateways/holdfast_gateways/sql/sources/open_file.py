@@ -10,7 +10,7 @@ from typing import Any, Protocol
 import numpy as np
 
 from holdfast import Volume
-from holdfast_gateways.sql.sources.engine import Engine
+from holdfast_gateways.sql.engine.database import Database
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 
 _CHUNK_BYTES = max(CHUNK_BYTES)
@@ -19,10 +19,10 @@ _ENTRY_BYTES = 512
 
 
 class _Scope(Protocol):
-    engine: Engine
+    database: Database
     held: ExitStack
 
-    def count(self, scanned_bytes: int, url: str) -> None: ...
+    def count(self, scanned_bytes: int) -> None: ...
     def callback(self) -> AbstractContextManager[None]: ...
 
 
@@ -49,13 +49,13 @@ class OpenFile:
         """
         if (end := min(end, self.size)) <= start:
             return []
-        cache, first = self._scope.engine.chunks, start - start % _CHUNK_BYTES
+        cache, first = self._scope.database.chunks, start - start % _CHUNK_BYTES
         chunks = {at: cache.get((self._content_id, at)) for at in range(first, end, _CHUNK_BYTES)}
         missing = {at for at, chunk in chunks.items() if chunk is None}
         for is_missing, run in groupby(list(chunks), missing.__contains__):
             if is_missing:
                 chunks |= self._fetch(list(run))
-        self._scope.count(end - start, self.url)
+        self._scope.count(end - start)
         return [memoryview(it or b"")[max(0, start - at) : end - at] for at, it in chunks.items()]
 
     def _fetch(self, offsets: list[int]) -> dict[int, bytes]:
@@ -66,7 +66,9 @@ class OpenFile:
         assert count == len(data)
         chunks = {at: bytes(data[at - first :][:_CHUNK_BYTES]) for at in offsets}
         for at, chunk in chunks.items():
-            self._scope.engine.chunks.put((self._content_id, at), chunk, len(chunk) + _ENTRY_BYTES)
+            self._scope.database.chunks.put(
+                (self._content_id, at), chunk, len(chunk) + _ENTRY_BYTES
+            )
         return chunks
 
     def stream(self, buffer_bytes: int = 1 << 20) -> io.BufferedReader:

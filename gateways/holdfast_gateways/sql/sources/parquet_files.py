@@ -8,23 +8,24 @@ from contextlib import contextmanager
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from datafusion import DataFrame, functions, lit
 from pyarrow import types
 
 from holdfast.errors import ConditionFailed, InvalidArgument
+from holdfast_gateways.sql.engine.types import plain_type
 from holdfast_gateways.sql.sources.footers import footer_of
 from holdfast_gateways.sql.sources.hive import Partitions, Texts
 from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_gateways.sql.sources.parquet_scans import parquet_scan
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import (
     BATCH_ROWS,
-    READ_BY_FIELD,
     Bound,
     Divisible,
+    Scan,
     Share,
     Source,
+    no_rows,
     once_for,
-    plain_type,
 )
 
 _UNITS = ("s", "ms", "us", "ns")
@@ -39,7 +40,7 @@ def parquet_source(
     for number, file in enumerate(files):
         if share and file.etag != share.files[number][1]:
             raise ConditionFailed(f"{file.url} has changed since the query began: run it again")
-        if not file.size:  # DataFusion would silently skip an empty file.
+        if not file.size:
             raise InvalidArgument(f"{file.url} is empty, so it is not a Parquet file")
     if share:
         stored, added = map(_decoded, share.version.split())
@@ -49,37 +50,20 @@ def parquet_source(
         partitions = Partitions.inferred(files, texts, stored)
     schema = pa.schema([*stored, *partitions.schema])
 
-    def frame(bounds: Sequence[Bound]) -> DataFrame:
-        if not (values := partitions.within(bounds)):
-            return scope.context.from_arrow(schema.empty_table())
-        rows = scope.read_parquet(list(values), stored)
-        return _with_partitions(rows, values, partitions.schema) if partitions.schema else rows
+    def rows(scan: Scan) -> str:
+        if not (values := partitions.within(scan.bounds)):
+            return no_rows(schema)
+        return parquet_scan(scope, [*values], stored, partitions.columns([*values]))
 
     def divided(bounds: Sequence[Bound]) -> Divisible:
         parts = (base64.b64encode(it.serialize()).decode() for it in (stored, partitions.schema))
         return " ".join(parts), {(it.path, it.etag): it.size for it in partitions.within(bounds)}
 
-    return Source(schema, frame, bool(partitions.schema), divided)
+    return Source(schema, rows, bool(partitions.schema), divided)
 
 
 def _decoded(text: str | bytes) -> pa.Schema:
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text)))
-
-
-def _with_partitions(
-    frame: DataFrame, values: Mapping[OpenFile, Mapping[str, pa.Scalar]], added: pa.Schema
-) -> DataFrame:
-    """Adds the partition columns, whose values are looked up by the number of each row's file.
-
-    `InputFiles` names the files DIR/NUMBER.parquet. The alternative, a union of one scan per
-    partition, would hold a row group of each partition in memory at once.
-    """
-    name = functions.split_part(functions.input_file_name(), lit("/"), lit(-1))
-    number = functions.split_part(name, lit("."), lit(1)).cast(pa.int64()) + lit(1)
-    for field in added:
-        by_file = pa.scalar([each[field.name] for each in values.values()], pa.list_(field.type))
-        frame = frame.with_column(field.name, functions.array_element(lit(by_file), number))
-    return frame
 
 
 @contextmanager
@@ -154,22 +138,11 @@ def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.
             )
     if len(examples) > 1:
         scope.in_threads(lambda pair: _check_fit(*pair, wide), zip(files, found, strict=True))
-    required = {it.name for schema in examples.values() for it in schema if _requires(it.type)}
-    by_field = {name for name, kind in wide.items() if types.is_struct(kind)} - required
-    return pa.schema(
-        pa.field(name, kind, metadata=READ_BY_FIELD if name in by_field else None)
-        for name, kind in wide.items()
-    )
-
-
-def _requires(kind: pa.DataType) -> bool:
-    """Returns whether a type contains a struct with a required (non-nullable) field."""
-    fields = [kind.field(number) for number in range(kind.num_fields)]
-    return any((types.is_struct(kind) and not it.nullable) or _requires(it.type) for it in fields)
+    return pa.schema(wide)
 
 
 def _check_fit(file: OpenFile, schema: pa.Schema, wide: Mapping[str, pa.DataType]) -> None:
-    """Raises if a file's values do not fit the merged types, where DataFusion might round them."""
+    """Raises if a file's values do not fit the merged types, where DuckDB might round them."""
     for field in schema:
         if field.type == (kind := wide[field.name]):
             continue

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import json
-import uuid
+import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import fields
 from typing import Any
@@ -45,7 +44,7 @@ def row_source(scope: Scope, schema: pa.Schema, rows: Callable[[Sequence[Bound]]
             scope.count(batch.nbytes)
             yield batch
 
-    return Source(schema, lambda bounds: streamed(scope, schema, lambda _: batches(bounds)))
+    return Source(schema, lambda it: streamed(scope, schema, it, lambda _: batches(it.bounds)))
 
 
 def _values(bounds: Sequence[Bound], column: str, *operators: str) -> list[Any]:
@@ -61,9 +60,19 @@ def _only(bounds: Sequence[Bound], column: str) -> Any:
     return next((min(each) for each in _values(bounds, column, "in") if len(each) == 1), None)
 
 
+def _prefix(bounds: Sequence[Bound], column: str) -> str:
+    """Returns a prefix of all texts within the bounds. LIKE 'ab%' gives >= 'ab' and < 'ac'."""
+    lowest: str = max(_values(bounds, column, ">", ">="), default="")
+    highest: str = min(_values(bounds, column, "<", "<="), default="")
+    shared = os.path.commonprefix([lowest, highest])  # noqa: RUF071
+    start = lowest[: len(shared) + 1]
+    is_next = start != shared and highest == shared + chr(min(ord(start[-1]) + 1, 0x10FFFF))
+    return start if is_next and highest in _values(bounds, column, "<") else shared
+
+
 def file_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
     """Yields every file that the key may list."""
-    wanted = _only(bounds, "path") or max(_values(bounds, "path", "prefix"), key=len, default="")
+    wanted = _only(bounds, "path") or _prefix(bounds, "path")
     key = scope.cluster.keys.list()[0] if split_token(scope.job.key) else None
     for volume in scope.cluster.volumes():
         if not allowed(bounds, "volume", volume):
@@ -96,25 +105,3 @@ def audit_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
     ):
         row = {name: getattr(record, field.name) for name, field in _AUDIT_COLUMNS.items()}
         yield row | {name: row[name] or None for name in ("first_seen", "last_seen")}
-
-
-def uuid_text(values: pa.Array) -> pa.Array:
-    """Returns UUIDs in their usual form."""
-    return pa.array([it and str(uuid.UUID(bytes=it)) for it in values.to_pylist()], pa.string())
-
-
-def json_get(documents: pa.Array, paths: pa.Array) -> pa.Array:
-    """The SQL function that returns a field such as 'user.tags.0' as text, or else null."""
-
-    def get(document: str | None, path: str | None) -> str | None:
-        if document is None or path is None:
-            return None
-        try:
-            value = json.loads(document)
-            for step in path.split("."):
-                value = value[int(step) if isinstance(value, list) else step]
-        except (ValueError, LookupError, TypeError, RecursionError):
-            return None
-        return value if isinstance(value, str | None) else json.dumps(value, ensure_ascii=False)
-
-    return pa.array(map(get, documents.to_pylist(), paths.to_pylist()), _TEXT)

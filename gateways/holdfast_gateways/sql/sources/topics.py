@@ -44,7 +44,7 @@ def topic_source(scope: Scope, name: str) -> Source:
                 scope.count(batch.nbytes)
                 yield batch
 
-    return Source(TOPIC, lambda bounds: streamed(scope, TOPIC, lambda _: batches(bounds)))
+    return Source(TOPIC, lambda scan: streamed(scope, TOPIC, scan, lambda _: batches(scan.bounds)))
 
 
 def _decoded(data: memoryview, partition: int, offsets: range) -> Iterator[pa.RecordBatch]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from decimal import Decimal
 from typing import Any
 
 import pyarrow as pa
@@ -12,18 +13,12 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Bound, Source
 from holdfast_gateways.sql.sources.system import Rows, row_source
-
-FUNCTIONS = {
-    "vector_search": ("volume", "index", "vector", "top_k", "filter"),
-    "text_search": ("volume", "index", "text", "top_k", "filter", "metadata_key"),
-    "hybrid_search": ("volume", "index", "vector", "text", "top_k", "filter", "metadata_key"),
-}
-"""The table functions and their parameters, which are optional from `top_k` on."""
+from holdfast_gateways.sql.syntax.references import SEARCHES
 
 
 def _schema_of(function: str) -> pa.Schema:
     measures = {"score": "text", "distance": "vector"}
-    numbers = {it: pa.float64() for it in measures if measures[it] in FUNCTIONS[function]}
+    numbers = {it: pa.float64() for it in measures if measures[it] in SEARCHES[function]}
     return pa.schema({"key": pa.string(), **numbers, "metadata": pa.string()})
 
 
@@ -33,11 +28,13 @@ def unbound(scope: Scope, function: str) -> Source:
 
 
 def search(scope: Scope, function: str, arguments: Sequence[Any]) -> Source:
-    """Returns the results of one of `FUNCTIONS`, best first."""
-    names = FUNCTIONS[function]
+    """Returns the results of one of `SEARCHES`, best first."""
+    names = SEARCHES[function]
     required = names[: names.index("top_k")]
     given = dict(zip(names, arguments, strict=False))
     given["vector"] = vector = _parsed(given.get("vector"))
+    if isinstance(vector, list):  # A literal such as 0.5 is a decimal.
+        vector = [float(it) if isinstance(it, Decimal) else it for it in vector]
     if len(arguments) > len(names) or any(given.get(name) is None for name in required):
         raise InvalidArgument(
             f"write {function}({', '.join(names).upper()}), where the arguments before TOP_K are "

@@ -1,1 +1,1 @@
-"""The text of statements: what DataFusion does not parse, ignores or would get wrong."""
+"""Reads statements: their kind, and the names that Holdfast resolves for the engine."""

@@ -1,7 +1,4 @@
-"""Recognizes the syntax that DataFusion lacks: statements that change something, and time travel.
-
-DataFusion parses queries and expressions.
-"""
+"""Recognizes the statements that change something. DuckDB parses queries and expressions."""
 
 from __future__ import annotations
 
@@ -9,34 +6,18 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Literal, NamedTuple
+from typing import Literal
 
 from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name
 from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import refusal
-from holdfast_gateways.sql.syntax.clauses import refuse_ignored_clauses
-from holdfast_gateways.sql.syntax.tokens import (
-    NAME,
-    PARAMETER,
-    STRING,
-    Edits,
-    Tokens,
-    quoted,
-    tokens_of,
-)
-from holdfast_gateways.sql.syntax.tree import parsed
+from holdfast_gateways.sql.syntax.tokens import NAME, PARAMETER, Tokens, tokens_of
+from holdfast_gateways.sql.syntax.versions import Version, expression_end, without_versions
 
-TARGET, FILE, ROW = "#target", "#file", "#row"
-"""The query of a DELETE, UPDATE or MERGE uses these names for the changed table, and for the
-columns that hold each row's file and its position in that file."""
-ACTION = "#action"
-"""The column of a MERGE's query that holds each row's action: "INSERT", "UPDATE" or "DELETE"."""
-ALL_COLUMNS = "#all"
-"""A dummy column that replaces the `*` in `UPDATE SET *` and `INSERT *`, which the parser lacks."""
 _TEXT_BYTES_MAX = 1 << 20
 _PARAMETERS_MAX = 10_000
-_FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL"
+_FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL|ATTACH|INSTALL|LOAD|PRAGMA|EXPORT|IMPORT"
 _OTHER_ADDITIONS = "ADD (?:CONSTRAINT|PRIMARY|FOREIGN|UNIQUE|CHECK|PARTITION|INDEX)"
 _TRANSACTIONS = ("BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "END")
 Kind = Literal[
@@ -58,25 +39,19 @@ Kind = Literal[
     "drop_schema",
 ]
 ROW_CHANGES = ("delete", "update", "merge")
-"""The kinds of statement whose queries read the changed table under the name TARGET."""
-MARK = "@#"
-"""Separates a table's name from the index of its `Version`. No real table name contains "#"."""
-_AFTER_TABLE = re.compile(
-    "WHERE|JOIN|INNER|LEFT|RIGHT|FULL|CROSS|NATURAL|ON|USING|GROUP|HAVING|WINDOW|QUALIFY|ORDER|"
-    r"LIMIT|OFFSET|UNION|EXCEPT|INTERSECT|SELECT|[^\w\"]?"
-)
-_UNIT = re.compile("(YEAR|MONTH|WEEK|DAY|HOUR|MINUTE|SECOND|MILLISECOND)S?")
 
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """A parsed statement: its kind, its target, and the SQL for DataFusion."""
+    """A parsed statement: its kind, its target, and its SQL."""
 
     kind: Kind
     """Either "query", or the kind of change that `changes.run_change` makes."""
     sql: str = ""
-    """The SQL that DataFusion runs, with numbered parameters such as `$1`."""
+    """The query, or what follows the changed table. Parameters are numbered, as in `$1`."""
     target: Name = Name("", "", "")  # noqa: RUF009
+    alias: str = ""
+    """The name by which a DELETE, UPDATE or MERGE refers to its target."""
     clauses: frozenset[str] = frozenset()
     """The statement's flags: "optional" (IF EXISTS or IF NOT EXISTS), "replace" and "purge"."""
     partitioning: tuple[str, ...] | None = None
@@ -88,17 +63,13 @@ class Statement:
 
 @lru_cache(2)
 def parse(text: str) -> Statement:
-    """Parses a statement. Unrecognized ones count as queries, which DataFusion runs read-only."""
+    """Parses a statement. Unrecognized ones count as queries, which may only read."""
     if len(text) > _TEXT_BYTES_MAX:
         raise InvalidArgument("the statement is longer than 1 MiB: use parameters or bulk ingest")
     sql, parameter_count = _normalized(tokens_of(text.removeprefix("\ufeff")))
     statement = _Parser(tokens_of(sql)).statement()
     if statement.sql and statement.kind not in ("create", "add_columns"):
         sql, versions = without_versions(tokens_of(statement.sql))
-        if statement.kind == "merge" and (error := parsed(sql).error):
-            # The error's position refers to the edited text, so it is left out.
-            raise InvalidArgument(f"the MERGE is not valid: {error.partition(' at Line: ')[0]}")
-        refuse_ignored_clauses(parsed(sql).tree)
         statement = replace(statement, sql=sql, versions=versions)
     return replace(statement, parameter_count=parameter_count)
 
@@ -127,11 +98,14 @@ class _Parser:
     def statement(self) -> Statement:
         forms: dict[str, Callable[[], Statement]] = {
             "SHOW TABLES": lambda: Statement("query", "SELECT * FROM information_schema.tables"),
+            "DESCRIBE": self._describe,
+            "DESC": self._describe,
+            "SUMMARIZE": lambda: Statement("query", f"SUMMARIZE {self._query_or_table()}"),
             "INSERT INTO": lambda: self._insert("insert"),
             "INSERT OVERWRITE": lambda: self._insert("overwrite"),
-            "DELETE FROM": self._delete,
-            "UPDATE": self._update,
-            "MERGE INTO": self._merge,
+            "DELETE FROM": lambda: self._change_rows("delete", "WHERE"),
+            "UPDATE": lambda: self._change_rows("update", "SET"),
+            "MERGE INTO": lambda: self._change_rows("merge", "USING"),
             "COPY": self._copy,
             "CREATE TABLE": self._create,
             "CREATE OR REPLACE TABLE": lambda: self._create("replace"),
@@ -169,40 +143,24 @@ class _Parser:
     def _insert(self, kind: Kind) -> Statement:
         if kind == "overwrite":
             _ = self._accept("TABLE") or self._accept("INTO")
-        start, target = self._at, self._name()
-        self._at = start
-        return Statement(kind, f"INSERT INTO {self._rest()}", target)
+        target = self._name()
+        return Statement(kind, self._rest(), target)
 
-    def _delete(self) -> Statement:
-        target, source = self._aliased("WHERE")
-        sql = f"SELECT {quoted(FILE)}, {quoted(ROW)} FROM {source}{self._condition()}"
-        return Statement("delete", sql, target)
+    def _change_rows(self, kind: Kind, following: str) -> Statement:
+        target = self._name()
+        has_alias = self._accept("AS") or self._tokens.word(self._at) not in (following, "")
+        alias = self._part() if has_alias else target.table
+        is_whole = kind == "delete" and self._at == len(self._tokens)
+        return Statement(kind, "" if is_whole else self._rest(), target, alias)
 
-    def _update(self) -> Statement:
-        tokens, (target, source) = self._tokens, self._aliased("SET")
-        self._expect("SET")
-        start = self._at
-        ends = (it for it in tokens.outermost(start, len(tokens)) if tokens.words[it] == "WHERE")
-        self._at = next(ends, len(tokens))
-        edits, assignments = {}, tokens.items(start, self._at)
-        for item in assignments:
-            if len(item) < 3 or tokens.words[item[1]] != "=" or "#" in tokens.name(item[0]):
-                raise InvalidArgument("write UPDATE TABLE_NAME SET COLUMN_NAME = VALUE, ...")
-            edits[item[0]] = quoted(tokens.name(item[0]))  # DataFusion would keep its case.
-        if len(set(edits.values())) < len(assignments):
-            raise InvalidArgument("UPDATE sets a column twice")
-        sql = f"UPDATE {source} SET {tokens.text(start, self._at, edits)}{self._condition()}"
-        return Statement("update", sql, target)
+    def _describe(self) -> Statement:
+        columns = 'column_name, column_type AS data_type, "null" AS is_nullable'
+        return Statement("query", f"SELECT {columns} FROM (DESCRIBE {self._query_or_table()})")
 
-    def _merge(self) -> Statement:
-        tokens, (target, table) = self._tokens, self._aliased("USING")
-        self._expect("USING")
-        edits = {at + 3: f"{quoted(ALL_COLUMNS)} = 0" for at in tokens.find(r"THEN UPDATE SET \*")}
-        for at in tokens.find(r"THEN INSERT \*"):
-            edits[at + 2] = f"({quoted(ALL_COLUMNS)}) VALUES (0)"
-        if any(tokens.word(at + 1) not in ("WHEN", "") for at in edits):
-            raise InvalidArgument("the * in MERGE sets all columns, and takes nothing after it")
-        return Statement("merge", f"MERGE INTO {table} USING {self._rest(edits)}", target)
+    def _query_or_table(self) -> str:
+        self._accept("TABLE")
+        is_query = self._tokens.word(self._at) in ("SELECT", "WITH", "FROM", "VALUES", "(")
+        return self._rest() if is_query else f"SELECT * FROM {self._rest()}"
 
     def _copy(self) -> Statement:
         start = self._at
@@ -270,7 +228,7 @@ class _Parser:
         self._accept("TABLE")
         target = self._name()
         self._expect("TO VERSION AS OF")
-        start, self._at = self._at, _expression_end(self._tokens, self._at)
+        start, self._at = self._at, expression_end(self._tokens, self._at)
         if self._at > len(self._tokens):
             raise self._unexpected()
         return Statement("restore", f"SELECT {self._tokens.text(start, self._at)}", target)
@@ -319,16 +277,6 @@ class _Parser:
             parts.append(self._part())
         return Name(*[DEFAULT, DEFAULT, *parts][-3:])
 
-    def _aliased(self, following: str) -> tuple[Name, str]:
-        """Parses the table that a statement changes. Returns its name, and its FROM item in SQL."""
-        target = self._name()
-        has_alias = self._accept("AS") or self._tokens.word(self._at) not in (following, "")
-        return target, f"{quoted(TARGET)} AS {quoted(self._part() if has_alias else target.table)}"
-
-    def _condition(self) -> str:
-        """Returns the WHERE clause, if any, in parentheses so that no other clause can follow."""
-        return f" WHERE ({self._rest()})" if self._accept("WHERE") else ""
-
     def _brackets(self) -> range:
         self._expect("(")
         inner = range(self._at, self._tokens.partner[self._at - 1])
@@ -344,49 +292,8 @@ class _Parser:
             properties[name] = value
         return properties
 
-    def _rest(self, edits: Edits | None = None) -> str:
+    def _rest(self) -> str:
         if self._at >= len(self._tokens):
             raise self._unexpected()
         start, self._at = self._at, len(self._tokens)
-        return self._tokens.text(start, self._at, edits)
-
-
-class Version(NamedTuple):
-    """The expression after AS OF that selects a snapshot, by time or by version."""
-
-    is_time: bool
-    expression: str
-
-
-def without_versions(tokens: Tokens) -> tuple[str, tuple[Version, ...]]:
-    """Takes `FOR TIMESTAMP AS OF` and `FOR VERSION AS OF` out of a query. DataFusion has neither.
-
-    Returns the query, in which each table's name is marked with the number of its version.
-    """
-    edits: Edits = {}
-    versions: list[Version] = []
-    for at in tokens.find("(?:TIMESTAMP|SYSTEM_TIME|VERSION|SYSTEM_VERSION) AS OF"):
-        table = at - 1 - (tokens.word(at - 1) == "FOR")
-        end = _expression_end(tokens, at + 3)
-        if not re.fullmatch(NAME, tokens.word(table)) or end > len(tokens):
-            raise InvalidArgument("write TABLE_NAME FOR TIMESTAMP AS OF '2026-01-31 12:00:00'")
-        name = tokens.name(table)
-        edits |= dict.fromkeys(range(table, end), "")
-        edits[table] = quoted(f"{name}{MARK}{len(versions)}")
-        if _AFTER_TABLE.fullmatch(tokens.word(end)):
-            edits[table] += f" AS {quoted(name)}"
-        versions.append(Version("TIME" in tokens.words[at], tokens.text(at + 3, end)))
-    return tokens.edited(edits), tuple(versions)
-
-
-def _expression_end(tokens: Tokens, at: int) -> int:
-    """Returns the position after constants and calls that are joined by `+`, `-` or `::`."""
-    while True:
-        is_interval = tokens.word(at) == "INTERVAL"
-        if is_interval or (tokens.word(at).isidentifier() and tokens.word(at + 1) in (STRING, "(")):
-            at += 1
-        at = tokens.partner.get(at, at) + 1 if tokens.word(at) == "(" else at + 1
-        at += is_interval and bool(_UNIT.fullmatch(tokens.word(at)))
-        if tokens.word(at) not in ("+", "-", "::"):
-            return at
-        at += 1
+        return self._tokens.text(start, self._at)

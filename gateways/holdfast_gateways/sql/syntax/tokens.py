@@ -86,20 +86,26 @@ class Tokens:
 
     def text(self, start: int, end: int, edits: Mapping[int, str] | None = None) -> str:
         """Returns the text of a range of tokens. Comments become spaces."""
-        pieces, edits = [], edits or {}
+        return "".join(self.pieces(start, end, edits or {}))
+
+    def pieces(self, start: int, end: int, edits: Mapping[int, str]) -> Iterator[str]:
+        """Yields the text of each token in a range, with the space before it."""
         for at in range(start, end):
             gap = self.sql[self._spans[at - 1][1] : self._spans[at][0]] if at > start else ""
-            pieces += [re.sub(r"\S", " ", gap) if gap.strip() else gap]
-            pieces += [edits.get(at, self.texts[at])]
-        return "".join(pieces)
+            yield (re.sub(r"\S", " ", gap) if gap.strip() else gap) + edits.get(at, self.texts[at])
 
     def edited(self, edits: Mapping[int, str]) -> str:
         return self.text(0, len(self), edits) if edits else self.sql
 
 
-tokens_of = lru_cache(2)(Tokens)
+tokens_of = lru_cache(4)(Tokens)
 
 
 def quoted(name: str) -> str:
     """Returns a name as a SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
+
+
+def literal(text: str) -> str:
+    """Returns a text as a SQL string."""
+    return "'" + text.replace("'", "''") + "'"

@@ -8,9 +8,9 @@ from typing import Any
 
 import pyarrow as pa
 
+from holdfast_gateways.sql.engine.types import client_schema
 from holdfast_gateways.sql.sources import catalog
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.source import plain_schema
 from holdfast_kvstore.version import VERSION
 from holdfast_proto import flight_pb2 as pb
 
@@ -90,7 +90,7 @@ def _tables(scope: Scope, body: bytes) -> pa.Table:
     if not request.include_schema:
         return _table(columns, [(*name, name.kind) for name in wanted])
     rows = [
-        (*name, name.kind, plain_schema(catalog.columns_of(scope, name)).serialize().to_pybytes())
+        (*name, name.kind, client_schema(catalog.columns_of(scope, name)).serialize().to_pybytes())
         for name in wanted
     ]
     return _table(f"{columns} table_schema", rows)

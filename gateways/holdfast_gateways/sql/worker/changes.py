@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import IO
+from dataclasses import replace
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 from pyiceberg import exceptions as iceberg
 from pyiceberg.table import Transaction
 from pyiceberg.table.update import SetPropertiesUpdate
-from pyiceberg.types import FixedType, UUIDType
 
 from holdfast.errors import AlreadyExists, ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name, table_name
-from holdfast_gateways.sql.sources.files import SCHEME
+from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.syntax.row_changes import inserted_rows, with_types
 from holdfast_gateways.sql.syntax.statements import ROW_CHANGES, Statement
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.definitions import declared_schema, redefine, storable_schema
+from holdfast_gateways.sql.worker.exports import copy_to_file
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.restoring import restore
 from holdfast_gateways.sql.worker.row_changes import attempts, change_rows, kept_changing
@@ -29,8 +27,6 @@ from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.corrections import iceberg_schema, table_of
 from holdfast_gateways.tables.maintenance import maintain_table
-from holdfast_kvstore.runtime.grouping import grouped
-from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
 _NOTHING_TO_DO: dict[str, type[Exception]] = {
     "create": iceberg.TableAlreadyExistsError,
@@ -40,7 +36,6 @@ _NOTHING_TO_DO: dict[str, type[Exception]] = {
     "drop_schema": iceberg.NoSuchNamespaceError,
 }
 """The error that IF EXISTS or IF NOT EXISTS suppresses, for each kind of statement."""
-_ROW_GROUP_BYTES = 64 << 20
 
 
 def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Scalar]]) -> Outcome:
@@ -51,7 +46,7 @@ def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Sc
             "only INSERT INTO, DELETE, UPDATE and MERGE take several rows of parameters"
         )
     if kind == "copy":
-        query = Query(scope, statement).bind(rows[0])
+        query = Query(scope, statement, rows[0])
         return Outcome(copy_to_file(scope, query, statement.options))
     name = table_name(scope, statement.target)
     if kind in ROW_CHANGES:
@@ -74,14 +69,42 @@ def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Sc
         return Outcome(report.files_rewritten)
     if kind in ("insert", "overwrite"):
         transaction = scope.table(name.volume, name.identifier).transaction()
-        query = Query(scope, statement)
-        batches = (batch for row in rows for batch in query.bind(row).batches(query.schema()))
+        batches = (batch for row in rows for batch in _inserted(scope, statement, row))
         return _store(scope, transaction, batches, replaces=kind == "overwrite")
     with suppress(*[_NOTHING_TO_DO[kind]] if "optional" in statement.clauses else []):
         if kind in ("create", "create_as"):
             return Outcome(_create(scope, name, statement, rows[0]).rows)
         _change_catalog(Warehouse(scope.volume(name.volume)), name, statement)
     return Outcome(0)
+
+
+def insert_query(
+    scope: Scope, statement: Statement, values: Sequence[pa.Scalar] | None
+) -> tuple[Query, pa.Schema]:
+    """Returns the query of the rows that an INSERT stores, and the columns that they fill."""
+    name = table_name(scope, statement.target)
+    columns = arrow_schema(scope.table(name.volume, name.identifier).schema())
+    sql, columns = inserted_rows(statement.sql, columns)
+    query = Query(scope, replace(statement, sql=sql), values)
+    if sql[:6].upper() == "VALUES":
+        return query, columns
+    if values is not None:
+        _check_fit(query.described(), columns)
+    return Query(scope, replace(statement, sql=with_types(sql, columns)), values), columns
+
+
+def _check_fit(given: pa.Schema, columns: pa.Schema) -> None:
+    if len(given) != len(columns):
+        raise InvalidArgument(
+            f"INSERT fills {len(columns)} columns, and its query has {len(given)}"
+        )
+
+
+def _inserted(
+    scope: Scope, statement: Statement, values: Sequence[pa.Scalar]
+) -> Iterator[pa.RecordBatch]:
+    query, columns = insert_query(scope, statement, values)
+    return query.batches(columns)
 
 
 def ingest(
@@ -96,7 +119,7 @@ def ingest(
         create: Whether to create a missing table, and its namespace.
         existing: What to do with an existing table: "fail", "append" or "replace".
     """
-    schema = storable_schema(rows.schema, [it.name for it in rows.schema if it.type == pa.uuid()])
+    schema = storable_schema(rows.schema)
     transaction = _open(scope, name, schema, create, existing, {})
     if existing == "replace":
         redefine(transaction, schema, None)
@@ -130,7 +153,6 @@ def _add_columns(scope: Scope, name: Name, statement: Statement) -> None:
                 update.add_column((field.name,), field.field_type, field.doc)
             elif "optional" not in statement.clauses:
                 raise AlreadyExists(f"table {name.table} already has a column {field.name!r}")
-        scope.begin_commit()
         with suppress(iceberg.CommitFailedException):
             return update.commit()
     raise kept_changing()
@@ -141,22 +163,14 @@ def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
     if statement.kind == "create":
         schema = declared_schema(scope, statement.sql)
     else:
-        query = Query(scope, statement).bind(values)
+        query = Query(scope, statement, values)
         batches = query.batches(result := query.schema())
-        schema = storable_schema(result, _uuid_columns(scope, query, result))
+        schema = storable_schema(result)
     replaces = "replace" in statement.clauses
     existing = "replace" if replaces else "fail"
     transaction = _open(scope, name, schema, True, existing, statement.options)
     redefine(transaction, schema, statement.partitioning)
     return _store(scope, transaction, batches, replaces, must_be_new=not replaces)
-
-
-def _uuid_columns(scope: Scope, query: Query, result: pa.Schema) -> set[str]:
-    """Returns the columns whose 16-byte values count as UUIDs, if the query involves any UUID."""
-    fields = [field for table in scope.tables.values() for field in table.schema().fields]
-    if query.casts_to_uuid or any(it.field_type == UUIDType() for it in fields):
-        return set(result.names) - {it.name for it in fields if it.field_type == FixedType(16)}
-    return set()
 
 
 def _open(
@@ -189,7 +203,6 @@ def _store(
     with FileWriter(scope, transaction) as writer:
         writer.write(batches)
         files = writer.flush()
-    scope.begin_commit()
     if committed := commit(transaction, files, None if replaces else ()):
         count = sum(file.record_count for file in files)
         return outcome_of(count, committed) if replaces else Outcome(count)
@@ -198,63 +211,3 @@ def _store(
         name = ".".join(table_of(transaction).name())
         raise iceberg.TableAlreadyExistsError(f"Table already exists: {name}")
     raise ConditionFailed("another writer changed the table, and nothing was stored: try again")
-
-
-def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
-    """Runs COPY TO, whose file appears whole or not at all. Returns the number of rows."""
-    volume, _, path = (url := options["url"]).removeprefix(SCHEME).partition("/")
-    if not path or path.endswith("/") or "*" in path or "?" in path:
-        raise InvalidArgument(f"COPY writes one file: {url} must be '{SCHEME}VOLUME/PATH.parquet'")
-    if not (write := _WRITERS.get(options.get("format") or path.rpartition(".")[2].lower())):
-        raise InvalidArgument(f"COPY cannot write {url}: its formats are {', '.join(_WRITERS)}")
-    schema, count = query.schema(), 0
-    if len(set(schema.names)) < len(schema):
-        raise InvalidArgument("two columns have the same name: rename one with AS")
-    for field in schema if write is not _write_parquet else ():
-        if re.search(r"(^|[<,:] ?)(fixed_size_)?binary\b", str(field.type)):
-            raise InvalidArgument(
-                f"column {field.name!r} holds bytes, which only Parquet keeps: CAST a UUID to "
-                "TEXT, and use encode(COLUMN, 'hex') for others"
-            )
-
-    def groups() -> Iterator[pa.Table]:
-        nonlocal count
-        group_bytes = min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16)
-        for batches in grouped(query.batches(schema), group_bytes, lambda it: it.nbytes):
-            count += sum(map(len, batches))
-            yield pa.Table.from_batches(batches)
-
-    with scope.volume(volume).open(path, "wb") as file:
-        write(file, schema, groups())
-        scope.begin_commit()
-    return count
-
-
-def _write_parquet(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    with pq.ParquetWriter(file, schema, compression="zstd") as writer:
-        for rows in groups:
-            if rows.num_rows:
-                writer.write_table(rows)
-
-
-def _write_csv(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    """Writes CSV with every value in quotes, so that a null differs from an empty string."""
-
-    def line(values: tuple[object, ...]) -> bytes:
-        cells = (
-            "" if it is None else text_of(it, "").replace('"', '""').join('""') for it in values
-        )
-        return f"{','.join(cells)}\n".encode()
-
-    file.write(line(tuple(schema.names)))
-    for rows in groups:
-        file.write(b"".join(map(line, rows_of(rows))))
-
-
-def _write_json(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    for rows in groups:
-        objects = (dict(zip(schema.names, row, strict=True)) for row in rows_of(rows))
-        file.write("".join(f"{json.dumps(it, ensure_ascii=False)}\n" for it in objects).encode())
-
-
-_WRITERS = {"parquet": _write_parquet, "csv": _write_csv, "jsonl": _write_json, "json": _write_json}

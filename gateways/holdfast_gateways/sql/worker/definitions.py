@@ -7,7 +7,6 @@ from collections.abc import Collection, Sequence
 from itertools import count
 
 import pyarrow as pa
-from datafusion import SessionConfig, SQLOptions
 from pyiceberg import transforms
 from pyiceberg.schema import Schema, assign_fresh_schema_ids
 from pyiceberg.table import Transaction
@@ -15,16 +14,17 @@ from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
 from pyiceberg.types import UUIDType
 
 from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.engine.types import arrow_type, plain_type
 from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.source import plain_type
-from holdfast_gateways.sql.syntax.tokens import NUMBER, Tokens, quoted
+from holdfast_gateways.sql.syntax.tokens import NUMBER, Tokens
 from holdfast_gateways.tables.corrections import iceberg_schema, stage
 
 _UNENFORCED = re.compile(
     "AS|CHECK|CONSTRAINT|DEFAULT|FOREIGN|PRIMARY|REFERENCES|UNIQUE|COLLATE|GENERATED|ON|"
     "AUTO_?INCREMENT|IDENTITY|SET|OPTIONS|MATERIALIZED|EPHEMERAL|ALIAS|INVISIBLE|SRID|ASC|DESC|WITH"
 )
+_CONSTRAINTS = ("CHECK", "CONSTRAINT", "FOREIGN", "PRIMARY", "UNIQUE")
 _ALLOWED = "CREATE TABLE takes names, types, NOT NULL and COMMENT"
 _ALLOWED_IF_ADDED = "ADD COLUMN appends a column of nulls: it takes a name, a type and COMMENT"
 _NOT_IF_ADDED = {"NOT": "NOT NULL", "FIRST": "FIRST", "AFTER": "AFTER", ".": "a nested field"}
@@ -32,53 +32,31 @@ _TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "H
 
 
 def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Schema:
-    """Returns the schema for a list of column definitions, by creating a table in memory."""
+    """Returns the schema for a list of column definitions."""
     tokens, allowed = Tokens(columns), _ALLOWED_IF_ADDED if is_added else _ALLOWED
-    definitions: list[list[int]] = [[]]
-    depth = 0
-    for at in tokens.outermost(0, len(tokens)):
-        depth += (tokens.words[at] == "<") - (tokens.words[at] == ">")
-        if depth == 0 and tokens.words[at] == ",":
-            definitions.append([])
-        elif depth == 0:
-            definitions[-1].append(at)
-    uuids, comments = {}, {}
-    for name, *rest in filter(None, definitions):
-        for at in rest:
-            word = tokens.words[at]
-            if word == "UUID":
-                uuids[at] = tokens.name(name)
-            elif word == "COMMENT":
-                comments[tokens.name(name)] = {"doc": tokens.string(at + 1) or ""}
-            elif _UNENFORCED.fullmatch(word) and tokens.word(at + 1) != "TIME":
+    fields = []
+    for item in tokens.items(0, len(tokens)):
+        words = {tokens.words[at]: at for at in tokens.outermost(item.start + 1, item.stop)}
+        if not words or tokens.words[item.start] in _CONSTRAINTS:
+            raise InvalidArgument(f"{allowed}, but no constraint, and no name without a type")
+        for word, at in words.items():
+            if _UNENFORCED.fullmatch(word) and tokens.word(at + 1) != "TIME":
                 raise InvalidArgument(f"{allowed}, but not {word}")
-            elif is_added and word in _NOT_IF_ADDED:
+            if is_added and word in _NOT_IF_ADDED:
                 raise InvalidArgument(f"{allowed}, but not {_NOT_IF_ADDED[word]}")
-    options = SQLOptions().with_allow_dml(False).with_allow_statements(False)
-    # The parser would take these names for the start of an index.
-    keywords = [it[0] for it in definitions if it and tokens.words[it[0]] in ("KEY", "INDEX")]
-    edits = {at: quoted(tokens.name(at)) for at in keywords}
-    declared = tokens.edited(edits | dict.fromkeys(uuids, "BYTEA"))
-    # Without this setting, TIMESTAMPTZ would have no zone.
-    context = scope.engine.session(SessionConfig({"datafusion.execution.time_zone": "UTC"}))
-    context.sql(f"CREATE TABLE declared ({declared})", options)
-    schema = context.table("declared").schema()
-    if len(schema) != len(definitions):
-        raise InvalidArgument(f"{allowed}, but no constraint")
-    fields = (it.with_type(pa.binary(16)) if it.name in uuids.values() else it for it in schema)
-    schema = pa.schema(it.with_metadata(comments.get(it.name, {})) for it in fields)
-    return storable_schema(schema, uuids.values())
+        end = min(words.get(it, item.stop) for it in ("NOT", "NULL", "COMMENT"))
+        declared = scope.session.type(tokens.text(item.start + 1, end))
+        comment = {"doc": tokens.string(words["COMMENT"] + 1) or ""} if "COMMENT" in words else {}
+        name = tokens.name(item.start)
+        fields.append(pa.field(name, arrow_type(declared), "NOT" not in words, comment))
+    return storable_schema(pa.schema(fields))
 
 
-def storable_schema(schema: pa.Schema, uuid_columns: Collection[str]) -> pa.Schema:
-    """Returns the schema in Iceberg's types. 16-byte columns in `uuid_columns` become UUIDs."""
-    if len(set(schema.names)) < len(schema):
+def storable_schema(schema: pa.Schema) -> pa.Schema:
+    """Returns the schema in Iceberg's types."""
+    if len({it.lower() for it in schema.names}) < len(schema):
         raise InvalidArgument("two columns have the same name: rename one with AS")
-    fields = (it.with_type(plain_type(it.type, _storable)) for it in schema)
-    return pa.schema(
-        it.with_type(pa.uuid()) if it.name in uuid_columns and it.type == pa.binary(16) else it
-        for it in fields
-    )
+    return pa.schema(it.with_type(plain_type(it.type, _storable)) for it in schema)
 
 
 def _storable(kind: pa.DataType) -> pa.DataType:

@@ -12,22 +12,25 @@ import json
 import re
 import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Any
 
+import duckdb
 import pyarrow as pa
 from google.protobuf.message import Message
 
 from holdfast.errors import Expired, InvalidArgument, Unsupported
+from holdfast_gateways.sql.engine.types import client_schema
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, table_name
 from holdfast_gateways.sql.sources.scope import Scope, refusal
-from holdfast_gateways.sql.sources.source import Share, plain_schema
+from holdfast_gateways.sql.sources.source import Share
 from holdfast_gateways.sql.syntax.statements import ROW_CHANGES, Statement, parse
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.worker.browsing import BROWSING
-from holdfast_gateways.sql.worker.changes import ingest, run_change
+from holdfast_gateways.sql.worker.changes import ingest, insert_query, run_change
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.row_changes import Target
 from holdfast_kvstore.runtime.randomness import RANDOM
@@ -115,9 +118,8 @@ class FlightCall:
         """Audits a statement before it runs. A statement in a ticket is audited too, because
         callers can sign tickets themselves."""
         self._unrecorded, job = "", self._scope.job
-        if not job.attempt:
-            audit = self._scope.cluster.audit
-            audit.record_statement(action, text, volume=job.volume, namespace=job.namespace)
+        audit = self._scope.cluster.audit
+        audit.record_statement(action, text, volume=job.volume, namespace=job.namespace)
 
     def _run(self, requests: Iterator[bytes]) -> Iterator[Message]:
         match self._scope.job.method:
@@ -157,7 +159,7 @@ class FlightCall:
         if more:
             raise InvalidArgument("a query takes one row of parameters")
         share = Share(*request["share"]) if "share" in request else None
-        return Query(self._scope, parse(request["sql"]), share).bind(values)
+        return Query(self._scope, parse(request["sql"]), values, share)
 
     def _change(self, request: Request) -> tuple[int, dict[str, str]]:
         """Returns the number of rows, and the metadata that tells how to undo the change."""
@@ -186,8 +188,8 @@ class FlightCall:
             schema = BROWSING[name](self._scope, body).schema
             endpoints = [self._endpoint({"browse": name, "body": body.hex()})]
         elif parse((request := self._request(name, body))["sql"]).kind == "query":
-            query = self._query(request)
-            schema = query.schema() if self._scope.job.wants_schema else pa.schema([])
+            query = cache(partial(self._query, request))
+            schema = client_schema(query().described() if self._scope.job.wants_schema else [])
             endpoints = self._spread(request, query)
         else:  # Run a change now instead of in DoGet, which a client may call twice or not at all.
             count, undo = self._change(request)
@@ -201,12 +203,12 @@ class FlightCall:
             total_bytes=-1,
         )
 
-    def _spread(self, request: Request, query: Query) -> list[pb.FlightEndpoint]:
+    def _spread(self, request: Request, query: Callable[[], Query]) -> list[pb.FlightEndpoint]:
         """Divides a scan's files among the gateways. Each endpoint lists up to two fallbacks."""
         # A gateway without TLS listens on loopback, so only a local client can reach it.
         is_local = is_loopback(self._scope.job.host)
         gateways = [it for it in self._scope.cluster.gateways("sql") if it.tls or is_local]
-        version, sizes = (len(gateways) > 1 and query.divisible()) or ("", {})
+        version, sizes = (len(gateways) > 1 and query().divisible()) or ("", {})
         if not 1 < len(sizes) <= _SPREAD_FILES_MAX:
             return [self._endpoint(request)]
         uris = [flight.url_of(it.address, it.tls) for it in gateways]
@@ -226,7 +228,7 @@ class FlightCall:
             schema = BROWSING[name](self._scope, body).schema
         else:
             statement = parse(self._request(name, body)["sql"])
-            schema = Query(self._scope, statement).schema() if statement.kind == "query" else _COUNT
+            schema = self._prepared_schemas(statement)[0] or _COUNT
         return pb.SchemaResult(schema=_serialized(schema))
 
     def _get(self, ticket: bytes) -> Iterator[pb.FlightData]:
@@ -234,7 +236,7 @@ class FlightCall:
         if "sql" in content:
             self._record("Query", self._adopt(content)["sql"])
             query = self._query(content)
-            schema = query.schema()
+            schema = client_schema(query.schema())
             batches = query.batches(schema)
             # Compute the first batch before sending the schema. Clients report an error more
             # clearly if it arrives before the schema.
@@ -249,7 +251,9 @@ class FlightCall:
         if action.type != "CreatePreparedStatement":
             raise Unsupported(f"the action {action.type[:80]!r} is not supported")
         request = self._request(*flight.unpack(action.body))
-        columns, parameters = self._prepared_schemas(parse(request["sql"]))
+        statement, columns, parameters = parse(request["sql"]), None, pa.schema([])
+        if self._scope.job.wants_schema:  # Otherwise, planning is left until the statement runs.
+            columns, parameters = self._prepared_schemas(statement)
         if self._scope.job.is_java:
             parameters = pa.schema(it.with_type(_in_milliseconds(it.type)) for it in parameters)
         result = pb.ActionCreatePreparedStatementResult(
@@ -262,22 +266,25 @@ class FlightCall:
 
     def _prepared_schemas(self, statement: Statement) -> tuple[pa.Schema | None, pa.Schema]:
         """Returns the schemas of the result and the parameters. Untyped parameters are text."""
-        scope, is_query, target = self._scope, statement.kind == "query", None
-        if not scope.job.wants_schema:  # Planning is left until the statement runs.
-            return None, pa.schema([])
-        names = [f"${number + 1}" for number in range(statement.parameter_count)]
+        scope, columns = self._scope, None
         if statement.kind in ROW_CHANGES:
             name = table_name(scope, statement.target)
-            target = Target(scope, scope.table(name.volume, name.identifier)).source
-        query = Query(scope, statement, target=target)
+            query = Target(scope, scope.table(name.volume, name.identifier)).query(statement, None)
+        elif statement.kind in ("insert", "overwrite"):
+            query, _ = insert_query(scope, statement, None)
+        elif statement.kind == "query" or statement.parameter_count:
+            query = Query(scope, statement, None)
+        else:
+            return None, pa.schema([])
+        types = enumerate(query.parameter_types, 1)
+        parameters = pa.schema([(f"${number}", kind or pa.string()) for number, kind in types])
         try:
-            types = query.parameter_types() if names else {}
-            columns = query.schema() if is_query else None
-        except Exception as error:  # Some statements can be planned only with their values.
-            if not names or scope.has_failed or "ParserError" in str(error):
+            columns = client_schema(query.described()) if statement.kind == "query" else None
+        except duckdb.Error:  # Some statements can be planned only with their values.
+            if not parameters:
                 raise
-            types, columns = {}, pa.schema({"unknown": pa.null()}) if is_query else None
-        return columns, plain_schema(pa.schema((it, types.get(it, pa.string())) for it in names))
+            columns = pa.schema({"unknown": pa.null()})
+        return columns, parameters
 
     def _put(self, messages: Iterator[pb.FlightData]) -> Message:
         first = next(messages, pb.FlightData())

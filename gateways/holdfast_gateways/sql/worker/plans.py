@@ -1,108 +1,97 @@
-"""Reads DataFusion's logical plans: the bounds of scans, and the types of parameters."""
+"""Reads DuckDB's logical plans: what each scan needs, and the types of parameters."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import UTC, date, datetime, time
-from functools import cache
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from functools import reduce
 from itertools import product
 from typing import Any
 
 import pyarrow as pa
-from datafusion import DataFrame, LogicalPlan, SessionConfig, SessionContext, expr
 
-from holdfast_gateways.sql.sources.source import Bound
+from holdfast_gateways.sql.engine.session import Node
+from holdfast_gateways.sql.engine.types import arrow_leaf
+from holdfast_gateways.sql.sources.source import Bound, Scan
+from holdfast_gateways.sql.syntax.references import walk
 
-_ROW_BY_ROW = (expr.Projection, expr.Filter, expr.SubqueryAlias, expr.TableScan)
-_HOLDING_ROWS = (expr.Sort, expr.Aggregate, expr.Distinct, expr.WindowExpr, expr.Join)
-_PREFIX_PATTERN = re.compile(r"[^%_\\]*")
-_EXACT = ("int", "string", "date32", "decimal", "timestamp[us", "timestamp[ms")
-"""The name prefixes of the types that Python and Iceberg compare just as DataFusion does."""
+_ROW_BY_ROW = ("LOGICAL_PROJECTION", "LOGICAL_FILTER", "LOGICAL_GET", "LOGICAL_UNNEST")
+_OPERATORS = {
+    "COMPARE_LESSTHAN": "<",
+    "COMPARE_LESSTHANOREQUALTO": "<=",
+    "COMPARE_GREATERTHAN": ">",
+    "COMPARE_GREATERTHANOREQUALTO": ">=",
+    "COMPARE_EQUAL": "in",
+}
 _DIRECTIONS = {"<": "<=", "<=": "<=", ">": ">=", ">=": ">=", "in": "in"}
 _WIDEST: dict[str, Callable[[Any, Any], Any]] = {"<=": max, ">=": min, "in": frozenset.union}
-_MILLISECONDS = pa.timestamp("ms", "UTC")
-_DAYS = "Date32"
-_ORDERED_CASTS = (_DAYS, 'Timestamp(µs, "UTC")')
-"""The casts that preserve the order of a `_MILLISECONDS` column. A bound on such a cast can be
-turned into a bound on the column."""
-_Column = tuple[str, str]
-"""The name of a scan's column, and the type to which it is cast, or "" without a cast."""
+_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001
+_VALUES: dict[str, Callable[[Any], Any]] = {
+    # The types that Python and Iceberg compare just as DuckDB does. Floats differ for NaN.
+    **dict.fromkeys(("TINYINT", "SMALLINT", "INTEGER", "BIGINT"), int),
+    "VARCHAR": str,
+    "DATE": lambda days: date(1970, 1, 1) + timedelta(days),
+    "TIMESTAMP": lambda us: _EPOCH + timedelta(microseconds=us),
+    "TIMESTAMP WITH TIME ZONE": lambda us: _EPOCH.replace(tzinfo=UTC) + timedelta(microseconds=us),
+}
 
 
-def _nodes(plan: LogicalPlan, parent: Any = None) -> Iterator[tuple[Any, Any]]:
-    """Yields each node with its parent, but not the subqueries within expressions."""
-    node = None
-    with suppress(Exception):  # DataFusion's Python binding lacks some kinds of node.
-        node = plan.to_variant()
-    yield node, parent
-    for child in plan.inputs():
-        yield from _nodes(child, node)
+def scans_of(plan: Node, schemas: Mapping[str, pa.Schema]) -> dict[str, Scan]:
+    """Returns, for each of the named tables that an optimized plan reads, what covers its scans."""
+    bounds: dict[str, set[Bound]] = {}
+    columns: dict[str, set[str]] = {}
+    for node in _operators(plan):
+        if (table := node.get("function_data", {}).get("table")) not in schemas:
+            continue
+        names = schemas[table].names
+        # A filter's key counts the columns that the scan reads. A row's id has no name.
+        read = [
+            names[it["index"]] if it["index"] < len(names) else "" for it in node["column_indexes"]
+        ]
+        fields = [it["index_type"] != "FULL_READ" for it in node["column_indexes"]]
+        filters = [it for it in node["table_filters"].get("filters", ()) if not fields[it["key"]]]
+        own = {each for it in filters for each in _bounds(read[it["key"]], it["value"])}
+        bounds[table] = _either(bounds[table], own) if table in bounds else own
+        columns.setdefault(table, set()).update(read)
+    return {table: Scan([*bounds[table]], columns[table]) for table in bounds}
 
 
-@cache
-def _joining_session() -> SessionContext:
-    setting = "datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery"
-    return SessionContext(SessionConfig().set(setting, "false"))
+def _operators(plan: Node) -> list[Node]:
+    return [it for it in walk(plan) if str(it.get("type")).startswith("LOGICAL_")]
 
 
-def bounds_of_query(frame: DataFrame, schemas: Mapping[str, pa.Schema]) -> dict[str, set[Bound]]:
-    """Like `bounds_of_scans`, but first turns scalar subqueries into joins to see their scans."""
-    plan = frame.optimized_logical_plan()
-    if "Subquery:" in plan.display_indent():
-        with suppress(Exception):  # Not every subquery can become a join.
-            joined = _joining_session().create_dataframe_from_logical_plan(frame.logical_plan())
-            plan = joined.optimized_logical_plan()
-    return bounds_of_scans(plan, schemas)
+def _bounds(column: str, condition: Node) -> set[Bound]:
+    """Returns the bounds that one of a scan's filters implies."""
+    children = (_bounds(column, it) for it in condition.get("child_filters", ()))
+    match condition["filter_type"].removeprefix("LEGACY_"):
+        case "OPTIONAL_FILTER" if "child_filter" in condition:  # A later filter repeats it.
+            return _bounds(column, condition["child_filter"])
+        case "CONJUNCTION_AND":
+            return set().union(*children)
+        case "CONJUNCTION_OR":
+            return reduce(_either, children)
+        case "IN_FILTER":
+            operator, constants = "in", condition["values"]
+        case "CONSTANT_COMPARISON" if condition["comparison_type"] in _OPERATORS:
+            operator, constants = _OPERATORS[condition["comparison_type"]], [condition["constant"]]
+        case _:
+            return set()
+    if None in (values := [*map(_exact_value, constants)]):
+        return set()
+    return {Bound(column, operator, frozenset(values) if operator == "in" else values[0])}
 
 
-def bounds_of_scans(
-    plan: LogicalPlan, schemas: Mapping[str, pa.Schema] | None = None
-) -> dict[str, set[Bound]]:
-    """Returns the bounds common to all scans of each table, or {} if a scan cannot be inspected.
-
-    With a table's schema, it also finds the bounds of times that are cast.
-    """
-    nodes = list(_nodes(plan))
-    scans = [pair for pair in nodes if isinstance(pair[0], expr.TableScan)]
-    parents = {id(node): parent for node, parent in nodes}
-    if len(scans) != plan.display_indent().count("TableScan: "):
-        return {}
-    found: dict[str, set[Bound]] = {}
-    for scan, parent in scans:
-        name, above, computed, bounds = scan.table_name(), parent, None, set()
-        # The optimizer may put a projection between a scan and its filter, to compute the filter's
-        # common subexpressions.
-        if isinstance(parent, expr.Projection):
-            above, computed = parents[id(parent)], _computed_columns(parent)
-        if isinstance(above, expr.Filter) and scan.fetch() is None:
-            times = {it.name for it in (schemas or {}).get(name, ()) if it.type == _MILLISECONDS}
-            bounds = _bounds(above.predicate(), computed, times)
-        found[name] = _either(found[name], bounds) if name in found else bounds
-    return found
-
-
-def _computed_columns(projection: Any) -> dict[str, _Column | None]:
-    found = {}
-    for each in projection.projections():
-        if each.variant_name() == "Alias":
-            found[each.to_variant().alias()] = _column(each.to_variant().expr())
-        elif each.variant_name() == "Column":
-            found[each.to_variant().name()] = _column(each)
-    return found
-
-
-def _column(operand: Any) -> _Column | None:
-    """Returns the column that an expression reads, looking through one cast and through `least`."""
-    kind = operand.variant_name()
-    if kind == "Column":
-        return operand.to_variant().name(), ""
-    if kind == "ScalarFunction" and operand.rex_call_operator() == "least":
-        inner, *others = operand.rex_call_operands()
-        return None if others else _column(inner)
-    if kind == "Cast" and (found := _column(operand.to_variant().expr())) and not found[1]:
-        return found[0], operand.canonical_name().rpartition(" AS ")[2].removesuffix(")")
+def _exact_value(constant: Node) -> Any:
+    kind, value = constant["type"], constant.get("value")
+    if isinstance(value, dict) and value.keys() == {"upper", "lower"}:
+        value = (value["upper"] << 64) + value["lower"]
+    if kind["id"] == "DECIMAL" and isinstance(value, int):
+        return Decimal(f"{value}e-{kind['type_info'].get('scale', 0)}")
+    if kind["id"] in _VALUES and value is not None and not kind.get("type_info"):
+        with suppress(OverflowError):
+            return _VALUES[kind["id"]](value)
     return None
 
 
@@ -110,104 +99,35 @@ def _either(left: set[Bound], right: set[Bound]) -> set[Bound]:
     """Returns bounds that hold for `left OR right`, where each side is a conjunction of bounds."""
     found = left & right
     for one, other in product(left, right):
-        direction = _DIRECTIONS.get(one.operator)
-        is_alike = one.column == other.column and direction == _DIRECTIONS.get(other.operator)
-        if direction and is_alike:
+        direction = _DIRECTIONS[one.operator]
+        if one.column == other.column and direction == _DIRECTIONS[other.operator]:
             widest = _WIDEST[direction](one.value, other.value)
             operator = one.operator if one.operator == other.operator else direction
             found.add(Bound(one.column, operator, widest))
     return found
 
 
-def _bounds(
-    condition: Any, computed: Mapping[str, _Column | None] | None, times: set[str]
-) -> set[Bound]:
-    """Returns the bounds that a filter implies. `times` names the `_MILLISECONDS` columns."""
-    kind = condition.variant_name()
-    if kind not in ("BinaryExpr", "InList", "Like"):
-        return set()
-    node = condition.to_variant()
-    left, *others = condition.rex_call_operands()
-    operator = node.op() if kind == "BinaryExpr" else "NOT" if node.negated() else kind
-    if operator in ("AND", "OR"):  # DataFusion turns a short IN list into a chain of ORs.
-        sides = _bounds(left, computed, times), _bounds(others[0], computed, times)
-        return sides[0] | sides[1] if operator == "AND" else _either(*sides)
-    values, found = [_exact_value(each) for each in others], _column(left)
-    if found and computed is not None:
-        found = None if found[1] else computed.get(found[0])
-    if not found or None in values:
-        return set()
-    column, cast = found
-    if cast and (column not in times or cast not in _ORDERED_CASTS):
-        return set()
-    if cast == _DAYS:
-        return _bounds_of_days(column, operator, values)
-    if operator in ("=", "InList"):
-        return {Bound(column, "in", frozenset(values))}
-    if operator in ("<", "<=", ">", ">="):
-        return {Bound(column, operator, values[0])}
-    if operator == "Like" and node.escape_char() is None and "ILIKE" not in repr(condition):
-        prefix = _PREFIX_PATTERN.findall(values[0])[0]
-        return {Bound(column, "prefix", prefix)} if prefix else set()
-    return set()
-
-
-def _bounds_of_days(column: str, operator: str, days: list[date]) -> set[Bound]:
-    found = set()
-    if operator in ("=", "InList", ">", ">="):
-        found.add(Bound(column, ">=", datetime.combine(min(days), time.min, UTC)))
-    if operator in ("=", "InList", "<", "<="):
-        found.add(Bound(column, "<=", datetime.combine(max(days), time.max, UTC)))
-    return found
-
-
-def _exact_value(operand: Any) -> Any:
-    if operand.variant_name() == "Literal":
-        with suppress(OverflowError, ValueError):
-            scalar = operand.python_value()
-            if str(scalar.type).startswith(_EXACT):
-                return scalar.as_py()
-    return None
-
-
-def is_streaming(plan: LogicalPlan) -> bool:
-    """Returns whether no part of a plan holds rows, as a sort or a join does."""
-    return not any(isinstance(node, _HOLDING_ROWS) for node, _ in _nodes(plan))
-
-
-def is_divisible(optimized: LogicalPlan) -> bool:
+def is_divisible(plan: Node) -> bool:
     """Returns whether a plan can run on each file separately, with results in any order."""
-    is_row_by_row = all(isinstance(node, _ROW_BY_ROW) for node, _ in _nodes(optimized))
-    return is_row_by_row and bounds_of_scans(optimized).keys() in ({"source_0"}, {"?table?"})
+    is_sampled = any("sample_options" in it for it in walk(plan))
+    return not is_sampled and all(it["type"] in _ROW_BY_ROW for it in _operators(plan))
 
 
-def parameter_types(plan: LogicalPlan) -> dict[str, pa.DataType]:
-    """Returns the types that DataFusion has inferred for parameters such as `$1`."""
-    found: dict[str, pa.DataType] = {}
+def parameter_types(plan: Node) -> dict[int, pa.DataType]:
+    """Returns the types that DuckDB has inferred for parameters, by their numbers."""
+    parameters = (it for it in walk(plan) if it.get("expression_class") == "BOUND_PARAMETER")
+    return {int(it["identifier"]): _type_of(it["return_type"]) for it in parameters}
 
-    def visit(expression: Any) -> None:
-        with suppress(Exception):  # The Python binding cannot inspect some expressions.
-            kind = expression.variant_name()
-            if kind == "Placeholder":
-                field = expression.to_variant().field()
-                if field is not None and field.type != pa.null():
-                    found[expression.to_variant().id()] = field.type
-            elif kind == "Alias":
-                visit(expression.to_variant().expr())
-            elif kind not in ("Column", "Literal"):
-                for operand in expression.rex_call_operands():
-                    visit(operand)
 
-    for node, _ in _nodes(plan):
-        if isinstance(node, expr.Filter):
-            visit(node.predicate())
-        elif isinstance(node, expr.Projection):
-            for each in node.projections():
-                visit(each)
-        elif isinstance(node, expr.Join) and node.filter() is not None:
-            visit(node.filter())
-        elif isinstance(node, expr.Values):
-            for row in node.values():
-                for each in row:
-                    visit(each)
-    return found
+def _type_of(kind: Node) -> pa.DataType:
+    details = kind.get("type_info", {})
+    match kind["id"]:
+        case "LIST" | "ARRAY":
+            return pa.list_(_type_of(details["child_type"]))
+        case "DECIMAL":
+            return pa.decimal128(details["width"], details.get("scale", 0))
+        case "HUGEINT":
+            return pa.int64()
+        case "STRUCT" | "TUPLE" | "MAP" | "UNION" | "ENUM" | "NULL" | "UNKNOWN" | "VARIANT":
+            return pa.string()
+    return arrow_leaf(kind["id"])

@@ -1,61 +1,39 @@
-"""Plans one statement on DataFusion, over the sources that it names.
+"""Runs one query on DuckDB, over the sources that it names.
 
-The first plan has empty stand-ins for the sources that can skip data. It gives the schema, and the
-bounds with which those sources then choose what to read.
+The query is first planned on empty tables. That plan gives the bounds and the columns with which
+each source then chooses what to read.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from datetime import date
-from functools import cached_property, partial
-from itertools import chain, pairwise
+from functools import cached_property
 from typing import Any
 
+import duckdb
 import pyarrow as pa
-from datafusion import DataFrame, SessionConfig, catalog, udtf
 
 from holdfast.errors import InvalidArgument
-from holdfast_gateways.sql.rewriting.expression import Trait
-from holdfast_gateways.sql.rewriting.functions import READ_ONLY, with_added_functions
-from holdfast_gateways.sql.rewriting.statement import Rewritten, rewritten
+from holdfast_gateways.sql.engine.session import Node
+from holdfast_gateways.sql.engine.types import sql_type
 from holdfast_gateways.sql.sources import vectors
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, find_source
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.source import Divisible, Share, Source, conformed, plain_schema
-from holdfast_gateways.sql.syntax.statements import MARK, TARGET, Statement
-from holdfast_gateways.sql.syntax.tokens import tokens_of
-from holdfast_gateways.sql.syntax.tree import parsed, walk
-from holdfast_gateways.sql.worker import plans
-from holdfast_gateways.sql.worker.planner import Planner
-from holdfast_kvstore.runtime.grouping import grouped
+from holdfast_gateways.sql.sources.source import Divisible, Scan, Share, Source
+from holdfast_gateways.sql.syntax.references import ParsedQuery, Reference
+from holdfast_gateways.sql.syntax.row_changes import TARGET
+from holdfast_gateways.sql.syntax.statements import Statement
+from holdfast_gateways.sql.syntax.tokens import NAME, PARAMETER, quoted, tokens_of
+from holdfast_gateways.sql.syntax.versions import MARK
+from holdfast_gateways.sql.worker import plans, results
+from holdfast_gateways.sql.worker.parameters import Constants, constants_of, with_constants
 
-_HELD_BYTES_MAX = 4 << 20
-_TABLE_FUNCTIONS = ("generate_series", "range", "vector_search")
-_SEARCHES = re.compile("|".join(vectors.FUNCTIONS), re.IGNORECASE | re.ASCII)
-
-
-class _Lookup(catalog.CatalogProviderList, catalog.CatalogProvider, catalog.SchemaProvider):
-    """Collects the parts of a name as DataFusion asks for them. It lists nothing."""
-
-    def __init__(self, find: Callable[[Name], catalog.Table | None], *parts: str) -> None:
-        self._find, self._parts = find, parts
-
-    def catalog(self, name: str) -> Any:
-        return _Lookup(self._find, *self._parts, name)
-
-    def table(self, name: str) -> Any:
-        return self._find(Name._make((*self._parts, name)))
-
-    def table_exist(self, name: str) -> bool:
-        return False
-
-    def catalog_names(self) -> set[str]:
-        return set()
-
-    schema, schema_names, table_names = catalog, catalog_names, catalog_names
+_EXPLAIN = re.compile(r"\s*EXPLAIN(\s+ANALY[SZ]E)?\b", re.IGNORECASE)
+_CLOCKS = r"NOW|TODAY|AGE|AGO|\w*(CURRENT|LOCAL|TRANSACTION)_?(LOCAL)?(DATE|TIME)\w*"
+_INFERRED_SINGLY_MAX = 64
+_PLAN = pa.schema({"plan_type": pa.string(), "plan": pa.string()})
 
 
 class Query:
@@ -64,6 +42,7 @@ class Query:
     Args:
         scope: The call.
         statement: What to run.
+        values: The parameters, or None while the statement is only being prepared.
         share: The part of a scan that this gateway runs.
         target: The table that a DELETE, UPDATE or MERGE reads.
     """
@@ -72,54 +51,28 @@ class Query:
         self,
         scope: Scope,
         statement: Statement,
+        values: Sequence[pa.Scalar] | None,
         share: Share | None = None,
         target: Source | None = None,
     ) -> None:
-        self._scope, self._statement, self._share, self._target = scope, statement, share, target
-        self._sources: dict[object, Source] = {}
-        self._frames: dict[object, DataFrame] = {}
-        self._stand_ins: dict[str, object] = {}
-        self._values: dict[str, pa.Scalar] = {}
-        self._precomputed: dict[str, DataFrame] = {}
-        self._looked_up: set[object] = set()
-        self._read: set[object] = set()
-        """The keys of the sources that are scanned, which leaves out an INSERT's target."""
-        config = SessionConfig().with_default_catalog_and_schema(DEFAULT, DEFAULT)
-        session = scope.engine.session(config.with_information_schema(False), scope.job.attempt)
-        self._context = with_added_functions(session)
-        self._context.register_catalog_provider_list(_Lookup(self._table))
-        # DataFusion's names of table functions are case-sensitive, so register each spelling.
-        for spelling in {*vectors.FUNCTIONS, *_SEARCHES.findall(statement.sql)}:
-            self._context.register_udtf(udtf(partial(self._search, spelling.lower()), spelling))
-        self._planner = Planner(self._context, statement, {})
-        # Break the reference cycle with the session. It passes through Rust objects, so Python's
-        # garbage collector cannot free it.
-        scope.held.callback(self.__dict__.clear)
-
-    def bind(self, values: Sequence[pa.Scalar]) -> Query:
-        if len(values) != (count := self._statement.parameter_count):
+        if values is not None and len(values) != (count := statement.parameter_count):
             raise InvalidArgument(f"the statement has {count} parameters, and got {len(values)}")
-        self._values = {str(number): value for number, value in enumerate(values, 1)}
-        self._planner = Planner(self._context, self._statement, self._values)
-        self.__dict__.pop("_first", None)
-        return self
+        self._scope, self._session, self._statement = scope, scope.session, statement
+        self._values, self._share, self._target = values, share, target
+        self._constants = constants_of(self._session, values or ())
+        explain = _EXPLAIN.match(statement.sql)
+        self._explain = f"{explain[0]} " if explain else ""
+        sql = with_constants(statement.sql[explain.end() if explain else 0 :], self._constants)
+        self._parsed = ParsedQuery(sql, self._session.tree)
+        self._sources = [*map(self._find, self._parsed.references)]
 
-    def _table(self, name: Name) -> catalog.Table | None:
-        if name[:2] == (DEFAULT, DEFAULT) and self._is_function(name):
-            return None
-        if name.table in self._precomputed:
-            return catalog.Table(self._precomputed[name.table])
-        return self._provide(name, lambda: self._find(name))
-
-    def _is_function(self, name: Name) -> bool:
-        """Returns whether a name that DataFusion looks up as a table is a table function's."""
-        if name.table in _TABLE_FUNCTIONS:
-            return True
-        if name.table not in vectors.FUNCTIONS or name.table == self._statement.target.table:
-            return False
-        return (name.table.upper(), "(") in pairwise(tokens_of(self._statement.sql).words)
-
-    def _find(self, name: Name) -> Source:
+    def _find(self, reference: Reference) -> Source:
+        if reference.arguments is not None:
+            (function,), arguments = reference.parts, reference.arguments
+            if any(map(self._is_unbound, arguments)):
+                return vectors.unbound(self._scope, function)
+            return vectors.search(self._scope, function, [*map(self._value_of, arguments)])
+        name = Name(*(DEFAULT, DEFAULT, *reference.parts)[-3:])
         if name.table == TARGET and self._target:
             return self._target
         table, _, number = name.table.rpartition(MARK)
@@ -129,135 +82,136 @@ class Query:
             name = name._replace(table=table + self._version(int(number)))
         return find_source(self._scope, name, self._share)
 
+    def _is_unbound(self, expression: str) -> bool:
+        return self._values is None and PARAMETER in tokens_of(expression).words
+
+    def _value_of(self, expression: str) -> Any:
+        sql = f"SELECT ({with_constants(expression, self._constants)})"
+        return Query(self._scope, Statement("query", sql), ()).value()
+
     def _version(self, number: int) -> str:
         """Evaluates an AS OF. Returns "" (the current version) until its parameters are bound."""
         is_time, expression = self._statement.versions[number]
-        if "$" in expression and len(self._values) < self._statement.parameter_count:
+        if self._is_unbound(expression):
             return ""
-        result = self._scope.context.sql(f"SELECT {expression}", READ_ONLY, self._values)
-        column = result.to_arrow_table()[0]
-        if pa.types.is_timestamp(column.type):  # Python has no nanoseconds.
-            column = column.cast(pa.timestamp("us", column.type.tz), safe=False)
-        value = column.to_pylist()[:1]
-        if not value or not isinstance(value[0], date | str if is_time else int | str):
+        if not isinstance(
+            value := self._value_of(expression), date | str if is_time else int | str
+        ):
             wanted = "a time" if is_time else "a snapshot's id, a tag or a branch"
             raise InvalidArgument(f"AS OF {expression} is not {wanted}")
-        return f"@{value[0]}"
+        return f"@{value}"
 
-    def _search(self, function: str, *arguments: Any) -> catalog.Table:
-        with self._scope.callback():
-            values = [self._constant(each) for each in arguments]
-        if len(self._values) < self._statement.parameter_count:
-            return self._provide((function,), lambda: vectors.unbound(self._scope, function))
-        return self._provide(
-            (function, repr(values)), lambda: vectors.search(self._scope, function, values)
-        )
+    def _define(self, definition: Callable[[Source, list[str]], str], kind: str) -> list[str]:
+        """Creates a temporary table or view for each source, and returns their names."""
+        names = [self._session.new_name() for _ in self._sources]
+        created = [
+            f"CREATE TEMP {kind} {quoted(name)} {definition(it, self._column_names(it))}"
+            for name, it in zip(names, self._sources, strict=True)
+        ]
+        if created:
+            self._session.execute("; ".join(created))
+        return names
 
-    def _constant(self, argument: Any) -> Any:
-        if argument.variant_name() == "Placeholder":
-            return self._values.get(argument.to_variant().id()[1:], pa.scalar(None)).as_py()
-        if argument.variant_name() != "Literal":
-            raise InvalidArgument("each argument of a search must be a value or a parameter")
-        return argument.python_value().as_py()
-
-    def _provide(self, key: object, find: Callable[[], Source]) -> catalog.Table:
-        def frame(_: None) -> DataFrame:
-            source = self._sources[key] = find()
-            if not source.uses_bounds:
-                return source.frame(())
-            name = f"source_{len(self._stand_ins)}"
-            self._stand_ins[name] = key
-            self._scope.context.deregister_table(name)  # An earlier query may have used the name.
-            return self._scope.context.from_arrow(source.schema.empty_table(), name)
-
-        self._looked_up.add(key)
-        # Another thread is used, because DataFusion cannot be called from its own callback.
-        if key not in self._frames:
-            (self._frames[key],) = self._scope.in_threads(frame, [None])
-        return catalog.Table(self._frames[key])
-
-    def _schema_of(self, sql: str) -> pa.Schema:
-        self._looked_up = set()
-        schema = self._planner.query(sql).schema()
-        self._read |= self._looked_up
-        return schema
-
-    def _stored_columns(self) -> pa.Schema:
-        self._table(self._statement.target)
-        return self._sources[self._statement.target].schema
-
-    def _correct(self) -> tuple[Rewritten, DataFrame]:
-        is_bound = len(self._values) == self._statement.parameter_count
-        corrected = rewritten(
-            self._statement.sql,
-            self._values if is_bound else None,
-            self._schema_of,
-            self._stored_columns,
-            self._scope.job.attempt > 0,
-        )
-        for name, sql in corrected.precomputed.items():
-            self._precomputed[name] = self._planner.query(sql)
-        return corrected, self._planner.statement(corrected.sql)
+    def _column_names(self, source: Source) -> list[str]:
+        """Returns the SQL names of columns. DuckDB ignores case, so of two names that differ only
+        in it, the later gets a number. A statement may not use the name that it had."""
+        taken, seen, names = {it.lower() for it in source.schema.names}, set(), []
+        for name in source.schema.names:
+            numbered = (f"{name}_{number}" for number in range(1, 2 * len(taken) + 2))
+            if not name or name.lower() in seen:
+                new = next(it for it in numbered if it.lower() not in taken | seen)
+                tokens = tokens_of(self._statement.sql)
+                if name in map(tokens.name, tokens.find(NAME)):
+                    raise InvalidArgument(
+                        f"two columns differ only in case, which SQL ignores: write {quoted(new)} "
+                        f"for {quoted(name)}"
+                    )
+                name = new  # noqa: PLW2901
+            seen.add(name.lower())
+            names.append(quoted(name))
+        return names
 
     @cached_property
-    def _first(self) -> tuple[Rewritten, DataFrame]:
-        return self._planner.explained(self._correct)
+    def _empty_tables(self) -> list[str]:
+        def columns(source: Source, names: list[str]) -> str:
+            pairs = zip(names, map(sql_type, source.schema.types), strict=True)
+            return f"({', '.join(map(' '.join, pairs))})"
 
-    @property
-    def casts_to_uuid(self) -> bool:
-        """Whether the statement casts to UUID, which its result's types do not show."""
-        return Trait.UUID in self._first[0].traits
+        return self._define(columns, "TABLE")
+
+    @cached_property
+    def _plan(self) -> Node | None:
+        return self._session.plan(self._parsed.with_tables(self._empty_tables), is_optimized=True)
+
+    def _scans(self) -> list[Scan]:
+        if not any(it.uses_scan for it in self._sources):
+            return [Scan()] * len(self._sources)
+        schemas = dict(zip(self._empty_tables, (it.schema for it in self._sources), strict=True))
+        found = plans.scans_of(self._plan, schemas)
+        return [found.get(name, Scan()) for name in schemas]
+
+    @cached_property
+    def _relation(self) -> duckdb.DuckDBPyRelation:
+        scans = iter(self._scans())
+        views = self._define(
+            lambda it, names: f"({', '.join(names)}) AS {it.rows(next(scans))}", "VIEW"
+        )
+        sql = self._parsed.with_tables(views)
+        if not self._explain:
+            return self._session.relation(sql)
+        plan = pa.record_batch([*zip(*self._session.rows(self._explain + sql), strict=True)], _PLAN)
+        return self._session.relation(f"FROM {self._session.stream(_PLAN, lambda: [plan])}")
 
     def schema(self) -> pa.Schema:
-        names, frame = self._planner.names(*self._first), self._first[1]
-        # Types are coerced only while optimizing, which may need the parameters' values.
-        with suppress(Exception):
-            frame = self._context.create_dataframe_from_logical_plan(frame.optimized_logical_plan())
-        return plain_schema(pa.schema(zip(names, frame.schema().types, strict=True)))
+        """Returns the columns of a query that is about to run."""
+        return results.schema_of(self._relation)
 
-    def parameter_types(self) -> dict[str, pa.DataType]:
-        tree = parsed(self._statement.sql).tree
-        limits = [it for name, it in walk(tree) if name == "limit_clause"]
-        counts = {it: pa.int64() for name, it in walk(limits) if name == "Placeholder"}
-        return plans.parameter_types(self._first[1].logical_plan()) | counts
+    def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+        """Yields the rows. `schema` is the query's, or the one for clients."""
+        return results.batches_of(self._relation, schema)
+
+    def value(self) -> Any:
+        """Returns the only value of a query, with times in microseconds."""
+        column = pa.Table.from_batches(self.batches(schema := self.schema()), schema)[0]
+        if pa.types.is_timestamp(column.type):
+            column = column.cast(pa.timestamp("us", column.type.tz), safe=False)
+        return next(iter(column.to_pylist()), None)
+
+    def described(self) -> pa.Schema:
+        """Returns the columns of the result. Only a PIVOT has to read rows for that."""
+        if self._explain:
+            return _PLAN
+        if self._parsed.has_pivot:
+            return self.schema()
+        types = self.parameter_types if self._values is None else []
+        nulls = {
+            at: f"CAST(NULL AS {sql_type(it)})" if it else "NULL" for at, it in enumerate(types, 1)
+        }
+        sql = with_constants(self._parsed.with_tables(self._empty_tables), nulls)
+        return results.schema_of(self._session.relation(sql))
+
+    @cached_property
+    def parameter_types(self) -> list[pa.DataType | None]:
+        """The type that each parameter meets, if any."""
+        numbers = range(1, self._statement.parameter_count + 1)
+
+        def inferred(others: Constants) -> dict[int, pa.DataType]:
+            sql = with_constants(self._parsed.with_tables(self._empty_tables), others)
+            return plans.parameter_types(self._session.plan(sql, is_optimized=False))
+
+        types = inferred({}) if numbers else {}
+        # DuckDB gives no plan at all if the type of one parameter is unknown.
+        for number in numbers[:_INFERRED_SINGLY_MAX] if not types and numbers[1:] else ():
+            types |= inferred({it: "NULL" for it in numbers if it != number})
+        return [*map(types.get, numbers)]
 
     def divisible(self) -> Divisible | None:
         """Returns the files to divide among gateways, or None if the query cannot be divided."""
-        corrected, frame = self._first
-        if corrected.table_count != 1 or corrected.precomputed or Trait.CLOCK in corrected.traits:
+        reads_clock = any(True for _ in tokens_of(self._statement.sql).find(_CLOCKS))
+        if len(self._sources) != 1 or self._explain or reads_clock:
             return None
-        optimized = frame.optimized_logical_plan()
-        source, *others = self._sources.values() or [None]
-        if others or not source or not source.files or not plans.is_divisible(optimized):
+        files = self._sources[0].files
+        if not files or not self._plan or not plans.is_divisible(self._plan):
             return None
-        return source.files(list(plans.bounds_of_scans(optimized).get("source_0", ())))
-
-    def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        corrected, frame = self._first
-        holds_rows = corrected.precomputed or not plans.is_streaming(frame.logical_plan())
-        if self._sources or holds_rows or Trait.SUBQUERY in corrected.traits:
-            # A retry helps even a plain scan, because its smaller batches need less memory.
-            self._scope.may_spill()
-        for name, sql in corrected.precomputed.items():
-            self._precomputed[name] = self._with_rows(self._planner.query, sql).cache()
-        if corrected.precomputed or self._read.intersection(self._stand_ins.values()):
-            frame = self._with_rows(self._planner.statement, corrected.sql)
-        for batch in _started(frame):
-            yield conformed(batch, schema)
-
-    def _with_rows(self, plan: Callable[[str], DataFrame], sql: str) -> DataFrame:
-        """Plans `sql` on the stand-ins to find its bounds, and again on the pruned sources."""
-        self._looked_up, stand_ins = set(), dict(self._frames)
-        schemas = {name: self._sources[key].schema for name, key in self._stand_ins.items()}
-        bounds = plans.bounds_of_query(plan(sql), schemas)
-        for name, key in self._stand_ins.items():
-            if key in self._looked_up & self._read:
-                self._frames[key] = self._sources[key].frame(list(bounds.get(name, ())))
-        frame, self._frames = plan(sql), stand_ins
-        return frame
-
-
-def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:
-    """Runs a frame, and buffers its first rows: until a row is sent, a retry is still possible."""
-    batches = (batch.to_pyarrow() for batch in frame.execute_stream())
-    return chain(next(grouped(batches, _HELD_BYTES_MAX, lambda it: it.nbytes), []), batches)
+        scans = plans.scans_of(self._plan, {self._empty_tables[0]: self._sources[0].schema})
+        return files(scans[self._empty_tables[0]].bounds) if scans else None

@@ -17,8 +17,9 @@ from pyiceberg.table import FileScanTask
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name
-from holdfast_gateways.sql.sources.iceberg import TableReader, snapshot_of
+from holdfast_gateways.sql.sources.iceberg import TableReader
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.snapshots import snapshot_of
 from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.query import Query
@@ -33,8 +34,7 @@ _Files = dict[DataFile, list[FileScanTask]]
 
 def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> Outcome:
     """Runs RESTORE TABLE. The outcome has the number of rows that the table has afterwards."""
-    query = Query(scope, statement).bind(values)
-    version = str(pa.Table.from_batches(query.batches(query.schema()))[0][0].as_py())
+    version = str(Query(scope, statement, values).value())
     for table in attempts(scope, name):
         scan = table.scan(snapshot_id=snapshot_of(table, version))
         _check_columns(name, scan.projection(), table.schema(), version)
@@ -59,7 +59,6 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
             files = [*writer.flush(), *foreign]
             count = sum(it.record_count for it in files)
             count += sum(_row_count(reader, task) for file in kept for task in old[file])
-        scope.begin_commit()
         if committed := commit(transaction, files, now.keys() - kept, sets_all_rows=True):
             return outcome_of(count, committed)
         writer.discard()

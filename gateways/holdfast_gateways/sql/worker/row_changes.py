@@ -8,21 +8,22 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from datafusion import DataFrame
 from numpy.typing import NDArray
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import FileScanTask, Table
 
 from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name
-from holdfast_gateways.sql.sources.iceberg import TableReader
+from holdfast_gateways.sql.sources.iceberg import FILE, POSITION, ROW, TableReader
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.source import Bound, Source, streamed
-from holdfast_gateways.sql.syntax.statements import ACTION, FILE, ROW, Statement
+from holdfast_gateways.sql.sources.source import Scan, Source
+from holdfast_gateways.sql.syntax.row_changes import ACTION, changed_rows
+from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.writing import FileWriter
@@ -49,24 +50,17 @@ def change_rows(
     scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]
 ) -> Outcome:
     """Runs a DELETE, UPDATE or MERGE, and repeats it on the new version after a conflict."""
-    is_merge = statement.kind == "merge"
     for table in attempts(scope, name):
         target, transaction, count = Target(scope, table), table.transaction(), 0
-        query = Query(scope, statement, target=target.source).bind(values)
-        is_upsert = False
+        query, is_upsert = target.query(statement, values), False
+        schema = query.schema()
+        names = [FILE, ROW, ACTION, *table.schema().as_arrow().names][: len(schema)]
         with FileWriter(scope, transaction) as writer:
-            for batch in query.batches(query.schema()):
-                if is_merge:
-                    count += _merge(batch, target, writer)
-                    is_upsert |= bool(pc.any(pc.equal(batch[ACTION], "INSERT")).as_py())
-                    continue
-                count += batch.num_rows
-                target.mark(batch[FILE].to_numpy(), batch[ROW].to_numpy())
-                if statement.kind == "update":
-                    writer.write([batch.drop_columns([FILE, ROW])])
+            for batch in query.batches(schema):
+                count += _apply(batch.rename_columns(names), target, writer)
+                is_upsert |= bool(pc.any(pc.equal(batch[ACTION], "INSERT")).as_py())
             writer.write(target.unmarked_rows())
             files = writer.flush()
-        scope.begin_commit()
         if not count:
             return Outcome(0)
         removed = target.marked_files()
@@ -76,12 +70,12 @@ def change_rows(
     raise kept_changing()
 
 
-def _merge(batch: pa.RecordBatch, target: Target, writer: FileWriter) -> int:
-    """Applies the actions of a MERGE to some joined rows, and returns their number."""
+def _apply(batch: pa.RecordBatch, target: Target, writer: FileWriter) -> int:
+    """Applies the actions of some rows of the query, and returns their number."""
     existing = batch.select([FILE, ROW, ACTION]).filter(batch[FILE].is_valid())
     if target.repeats(existing[FILE].to_numpy(), existing[ROW].to_numpy()):
         raise InvalidArgument(
-            "a row of the table matches several rows of the source, and MERGE has changed nothing: "
+            "a row of the table matches several rows of the source, and nothing was changed: "
             "keep one for each key, as with QUALIFY row_number() OVER (PARTITION BY KEY ...) = 1"
         )
     removed = existing.drop_null()
@@ -99,20 +93,17 @@ class Target:
         self._tasks: list[FileScanTask] = []
         self._marked: dict[int, NDArray[np.bool_]] = {}
         self._seen: dict[int, NDArray[np.bool_]] = {}
-        schema = pa.schema([*self._reader.arrow, (FILE, pa.int64()), (ROW, pa.int64())])
-        self.source = Source(schema, self._frame)
 
-    def _frame(self, bounds: Sequence[Bound]) -> DataFrame:
-        self._tasks = self._reader.tasks(bounds)
-        return streamed(self._scope, self.source.schema, self._numbered)
+    def query(self, statement: Statement, values: Sequence[pa.Scalar] | None) -> Query:
+        """Returns the query of the rows that a statement changes in this table."""
+        schema = self._reader.arrow
+        sql = changed_rows(statement.kind, statement.sql, statement.alias, schema)
+        source = Source(pa.schema([*schema, *POSITION]), self._rows)
+        return Query(self._scope, replace(statement, sql=sql), values, target=source)
 
-    def _numbered(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        for number, task in enumerate(self._tasks):
-            start = 0
-            for batch in self._reader.batches([task], names):
-                rows = np.arange(start, start := start + batch.num_rows)
-                files = pa.repeat(number, len(rows))
-                yield batch.append_column(FILE, files).append_column(ROW, pa.array(rows))
+    def _rows(self, scan: Scan) -> str:
+        self._tasks = self._reader.tasks(scan.bounds)
+        return self._reader.rows(self._tasks, scan, has_positions=True)
 
     def mark(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> None:
         """Marks rows for removal, each given by its file's number and its position in the file."""

@@ -1,0 +1,1 @@
+"""Runs DuckDB in lockdown: it reads only the files that a call gives it."""

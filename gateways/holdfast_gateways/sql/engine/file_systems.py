@@ -1,0 +1,104 @@
+"""The file system through which DuckDB reads a call's files, and what it shares with spilling."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime
+from threading import get_ident
+from typing import Any, NamedTuple
+
+from fsspec import AbstractFileSystem
+
+INPUT_PATH = re.compile(r"input://\d+")
+
+
+class FileSystem(AbstractFileSystem):  # type: ignore[misc]
+    """A file system whose paths are plain keys. None of them reaches the operating system."""
+
+    cachable = False
+
+    def _strip_protocol(self, path: str) -> str:
+        return path
+
+    def unstrip_protocol(self, name: str) -> str:
+        return name
+
+    def glob(self, path: str, *_: object, **options: object) -> list[str]:
+        return [path]
+
+    def modified(self, path: str) -> datetime:
+        return datetime.fromtimestamp(0, UTC)
+
+
+class Handle:
+    """A file with random access. DuckDB's threads share a handle, and each seeks before it reads
+    or writes, so each has a position of its own."""
+
+    def __init__(
+        self,
+        read: Callable[[int, int], bytes],
+        write: Callable[[int, bytes], None] | None = None,
+    ) -> None:
+        self._read, self._write = read, write
+        self._positions: dict[int, int] = {}
+
+    def seek(self, offset: int) -> None:
+        self._positions[get_ident()] = offset
+
+    def tell(self) -> int:
+        return self._positions.get(get_ident(), 0)
+
+    def read(self, length: int) -> bytes:
+        data = self._read(self.tell(), length)
+        self.seek(self.tell() + len(data))
+        return data
+
+    def write(self, data: bytes) -> int:
+        if self._write is None:
+            raise PermissionError("the file is read-only")
+        self._write(self.tell(), data)
+        self.seek(self.tell() + len(data))
+        return len(data)
+
+    def flush(self) -> None:
+        """Does nothing, because no write is buffered."""
+
+    def close(self) -> None:
+        self._positions.clear()
+
+
+class Input(NamedTuple):
+    """A file that a call has opened with its caller's key."""
+
+    url: str
+    size: int
+    open: Callable[[], Any]
+    """Returns a new handle, with `seek`, `tell`, `read` and `close`."""
+
+
+class InputFiles(FileSystem):
+    """The files of the running call. A worker's next call may have another key, and sees none."""
+
+    protocol = "input"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.files: dict[str, Input] = {}
+        self._count = 0
+
+    def add(self, file: Input) -> str:
+        """Returns the file's path, which is never used again."""
+        self._count += 1
+        self.files[path := f"input://{self._count}"] = file
+        return path
+
+    def info(self, path: str, **options: object) -> dict[str, object]:
+        if path not in self.files:
+            raise FileNotFoundError(path)
+        return {"name": path, "size": self.files[path].size, "type": "file"}
+
+    def open(self, path: str, mode: str = "rb", **options: object) -> Any:
+        if path not in self.files or mode != "rb":
+            raise FileNotFoundError(path)
+        return self.files[path].open()

@@ -1,0 +1,110 @@
+"""Translates between Arrow's types and DuckDB's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache, lru_cache
+
+import duckdb
+import pyarrow as pa
+from duckdb.sqltypes import DuckDBPyType
+
+from holdfast.errors import Unsupported
+from holdfast_gateways.sql.syntax.tokens import quoted
+
+_AS_TEXT = ("bignum", "bit", "enum", "geometry", "time with time zone", "union", "variant")
+_RESULT_TYPES = {
+    # DuckDB sums integers in 128 bits, which Arrow lacks. A sum beyond 64 bits is an error.
+    "hugeint": pa.int64(),
+    "uhugeint": pa.uint64(),
+    "uuid": pa.uuid(),
+    "null": pa.null(),
+} | dict.fromkeys(_AS_TEXT, pa.string())
+
+
+@cache
+def _connection() -> duckdb.DuckDBPyConnection:
+    """Returns a database for questions about types, which a call's statements cannot disturb."""
+    connection = duckdb.connect(config={"threads": 1, "enable_external_access": False})
+    return connection.execute("SET TimeZone = 'UTC'")
+
+
+def plain_type(
+    kind: pa.DataType, leaf: Callable[[pa.DataType], pa.DataType] | None = None
+) -> pa.DataType:
+    """Returns a type without views, dictionaries, metadata or extensions other than UUID."""
+    types = pa.types
+    if types.is_dictionary(kind) or types.is_run_end_encoded(kind):
+        return plain_type(kind.value_type, leaf)
+    if isinstance(kind, pa.BaseExtensionType) and kind != pa.uuid():
+        return plain_type(kind.storage_type, leaf)
+    if types.is_map(kind):
+        return pa.map_(plain_type(kind.key_type, leaf), plain_type(kind.item_type, leaf))
+    if types.is_struct(kind):
+        return pa.struct([(field.name, plain_type(field.type, leaf)) for field in kind])
+    if hasattr(kind, "value_type"):
+        return pa.list_(plain_type(kind.value_type, leaf))
+    if kind in (pa.string_view(), pa.large_string()):
+        return pa.string()
+    if kind in (pa.binary_view(), pa.large_binary()):
+        return pa.binary()
+    return leaf(kind) if leaf else kind
+
+
+def plain_schema(schema: pa.Schema) -> pa.Schema:
+    """Returns nullable columns of plain types."""
+    return pa.schema([(field.name, plain_type(field.type)) for field in schema])
+
+
+def client_schema(schema: pa.Schema) -> pa.Schema:
+    """Returns nullable columns that every client can read: a UUID is its 16 bytes."""
+    return pa.schema([(field.name, plain_type(field.type, _without_uuid)) for field in schema])
+
+
+def _without_uuid(kind: pa.DataType) -> pa.DataType:
+    return pa.binary(16) if kind == pa.uuid() else kind
+
+
+def conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    """Casts the columns to those of `schema`, by position. Raises ArrowInvalid for lost values."""
+    pairs = zip(batch.columns, schema.types, strict=True)
+    columns = [column if column.type == kind else column.cast(kind) for column, kind in pairs]
+    return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+def sql_type(kind: pa.DataType, uuid: str = "UUID") -> str:
+    """Returns the name of DuckDB's type for a plain type. Raises Unsupported if it has none."""
+    if pa.types.is_map(kind):
+        return f"MAP({sql_type(kind.key_type, uuid)}, {sql_type(kind.item_type, uuid)})"
+    if pa.types.is_struct(kind):
+        fields = (f"{quoted(it.name)} {sql_type(it.type, uuid)}" for it in kind)
+        return f"STRUCT({', '.join(fields)})"
+    if pa.types.is_list(kind):
+        return f"{sql_type(kind.value_type, uuid)}[]"
+    return uuid if kind == pa.uuid() else _sql_leaf(kind)
+
+
+@lru_cache(1024)
+def _sql_leaf(kind: pa.DataType) -> str:
+    try:
+        return str(_connection().from_arrow(pa.schema({"c": kind}).empty_table()).types[0])
+    except duckdb.NotImplementedException:
+        raise Unsupported(f"SQL has no type for Arrow's {kind}") from None
+
+
+def arrow_type(kind: DuckDBPyType) -> pa.DataType:
+    """Returns the plain type in which a result holds the values of one of DuckDB's types."""
+    if kind.id in _RESULT_TYPES:
+        return _RESULT_TYPES[kind.id]
+    if kind.id not in ("list", "array", "map", "struct", "tuple"):
+        return arrow_leaf(str(kind))
+    inner = [(name, arrow_type(it)) for name, it in kind.children if isinstance(it, DuckDBPyType)]
+    if kind.id in ("struct", "tuple"):
+        return pa.struct([(name or f"c{at}", it) for at, (name, it) in enumerate(inner)])
+    return pa.map_(inner[0][1], inner[1][1]) if kind.id == "map" else pa.list_(inner[0][1])
+
+
+@lru_cache(1024)
+def arrow_leaf(name: str) -> pa.DataType:
+    """Returns Arrow's type for the name of one of DuckDB's types that is not nested."""
+    return _connection().sql(f"SELECT CAST(NULL AS {name})").to_arrow_table().schema.types[0]

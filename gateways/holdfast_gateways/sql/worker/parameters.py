@@ -1,0 +1,51 @@
+"""Puts the values of parameters into a statement, as constants by which scans can be pruned."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import pyarrow as pa
+
+from holdfast_gateways.sql.engine.session import Session
+from holdfast_gateways.sql.engine.types import plain_type
+from holdfast_gateways.sql.syntax.tokens import PARAMETER, literal, tokens_of
+
+Constants = Mapping[int, str]
+"""The SQL for the value of each parameter, by its number."""
+
+
+def constants_of(session: Session, values: Sequence[pa.Scalar]) -> Constants:
+    """Returns literals where they are exact, and else references to a variable of the session.
+
+    A literal takes the type that it meets, so a text compares with a date.
+    """
+    constants = {number: _literal(value) for number, value in enumerate(values, 1)}
+    if others := {f"p{at}": values[at - 1] for at, text in constants.items() if not text}:
+        row = pa.record_batch({name: pa.repeat(value, 1) for name, value in others.items()})
+        view, name = session.stream(row.schema, lambda: [row]), session.new_name()
+        session.execute(f'SET VARIABLE "{name}" = (SELECT t FROM {view} AS t)')
+        constants |= {int(it[1:]): f"(getvariable('{name}').{it})" for it in others}
+    return constants
+
+
+def _literal(value: pa.Scalar) -> str:
+    kind = plain_type(value.type)
+    if kind == pa.null():
+        return "NULL"
+    if value.is_valid and kind == pa.string():
+        return f"({literal(value.as_py())})"
+    if value.is_valid and kind == pa.float64():
+        return f"CAST('{value.as_py()!r}' AS DOUBLE)"
+    is_exact = pa.types.is_integer(kind) or pa.types.is_boolean(kind)
+    return f"({value.as_py()})" if value.is_valid and is_exact else ""
+
+
+def with_constants(sql: str, constants: Constants) -> str:
+    """Returns the SQL with the constants in place of their parameters. Other parameters stay."""
+    if not constants:
+        return sql
+    tokens = tokens_of(sql)
+    numbers = {
+        at: int(tokens.texts[at][1:]) for at, it in enumerate(tokens.words) if it == PARAMETER
+    }
+    return tokens.edited({at: constants[it] for at, it in numbers.items() if it in constants})
