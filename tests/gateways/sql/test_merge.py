@@ -38,7 +38,7 @@ def stored_files(volume):
 
 def test_the_first_clause_that_applies_is_taken_in_one_commit(sql, volume):
     sql("CREATE TABLE t (id INT NOT NULL, part TEXT, n BIGINT) PARTITIONED BY (part)")
-    sql("INSERT INTO t SELECT value, 'p' || value, 10 FROM range(1, 7)")
+    sql("INSERT INTO t SELECT value, 'p' || value, 10 FROM range(1, 7) r(value)")
     before, stats = files_of(volume), holdfast.SqlStats()
     statement = """
         MERGE INTO t AS old
@@ -88,8 +88,8 @@ def test_null_keys_match_nothing_and_new_rows_are_an_append(sql, volume):
     assert sql(ONE_ROW, None, 2, stats=stats) == [(1,)]
     assert stats.undo_statement is None
     assert sql(ONE_ROW.replace("t.id = s.id", "t.id IS NOT DISTINCT FROM s.id"), None, 3) == [(2,)]
-    absent = "MERGE INTO t USING (VALUES (1), (1)) ON id = column1 WHEN NOT MATCHED THEN "
-    assert sql(f"{absent} INSERT (id) VALUES (column1)") == [(0,)]
+    absent = "MERGE INTO t USING (VALUES (1), (1)) ON id = col0 WHEN NOT MATCHED THEN "
+    assert sql(f"{absent} INSERT (id) VALUES (col0)") == [(0,)]
     assert read_by_pyiceberg(volume) == [(1, 1), (None, 3), (None, 3)]
     operations = [it.summary.operation.value for it in table_of(volume).snapshots()]
     assert operations == ["append", "append", "overwrite"]
@@ -115,10 +115,10 @@ def test_values_get_the_types_of_a_table_that_pyiceberg_wrote(sql, volume):
     }
     warehouse.create_table("default.t", pa.table(columns).schema).append(pa.table(columns))
     statement = """
-        MERGE INTO t USING (VALUES (1, 0.1), (2, 0.1), (3, 0.1)) s (id, price) ON "Id" = id
+        MERGE INTO t USING (VALUES (1, 0.1), (2, 0.1), (3, 0.1)) s (k, price) ON "Id" = k
         WHEN MATCHED AND t.point.x = 1 THEN UPDATE SET price = s.price, u = ?
         WHEN MATCHED THEN UPDATE SET big = 2e0, at = '2026-01-31 09:00:00+09:00', tags = ['b']
-        WHEN NOT MATCHED THEN INSERT ("Id", price, point) VALUES (id, 0.3, {x: id, y: 'c'})
+        WHEN NOT MATCHED THEN INSERT ("Id", price, point) VALUES (k, 0.3, {x: k, y: 'c'})
     """
     assert sql(statement, str(key := uuid.UUID(int=7))) == [(3,)]
     at = dt.datetime(2026, 1, 31, tzinfo=dt.UTC)
@@ -130,15 +130,17 @@ def test_values_get_the_types_of_a_table_that_pyiceberg_wrote(sql, volume):
 
 
 def test_a_clause_is_chosen_once_for_each_row(sql):
-    sql("CREATE TABLE t AS SELECT value AS id, 0 AS a, 0 AS b FROM range(20000)")
+    sql("CREATE TABLE t AS SELECT value AS id, 0 AS a, 0 AS b FROM range(20000) r(value)")
     statement = """
-        MERGE INTO t USING range(20000) s ON id = value
+        MERGE INTO t USING range(20000) s(value) ON id = value
         WHEN MATCHED AND random() < 0.5 THEN UPDATE SET a = 1, b = 1
     """
     [(count,)] = sql(statement)
     found = sql("SELECT count(DISTINCT id), count(*), sum(a), sum(a * b) FROM t")
     assert found == [(20_000, 20_000, count, count)]
-    far_apart = "MERGE INTO t USING range(20001) s ON id = value % 20000 WHEN MATCHED THEN DELETE"
+    far_apart = (
+        "MERGE INTO t USING range(20001) s(value) ON id = value % 20000 WHEN MATCHED THEN DELETE"
+    )
     with pytest.raises(InvalidArgument, match="several rows of the source"):
         sql(far_apart)
 
@@ -168,28 +170,28 @@ def test_a_merge_that_fails_leaves_the_table_as_it_was(sql, volume, limited):
     new = f"{start} t.id = s.id WHEN NOT MATCHED"
     for statement, reason in {
         f"{start} true WHEN MATCHED AND m = 5 THEN DELETE": "several rows of the source",
-        f"{start} t.id = s.key WHEN MATCHED THEN DELETE": "No field named s.key",
+        f"{start} t.id = s.key WHEN MATCHED THEN DELETE": '"s" does not have a column named "key"',
         f"{start} t.id = s.id": "needs a clause",
         f"{matched} THEN UPDATE SET id = NULL": "NOT NULL",
         f"{matched} THEN UPDATE SET n = 3000000000": "cast",
-        f"{matched} THEN UPDATE SET n = id": "several tables have a column 'id'",
-        f"{matched} THEN UPDATE SET n = other + 1": "No field named other",
-        f"{matched} THEN UPDATE SET n = other(m) + 1": "Invalid function 'other'",
+        f"{matched} THEN UPDATE SET n = id": 'Ambiguous reference to column name "id"',
+        f"{matched} THEN UPDATE SET n = other + 1": 'column "other" not found',
+        f"{matched} THEN UPDATE SET n = other(m) + 1": "name other does not exist",
         f"{matched} THEN UPDATE SET m = 1": "no column 'm'",
         f"{matched} THEN UPDATE SET n = 1, N = 2": "twice",
         f"{matched} THEN UPDATE SET s.id = 1": "whole columns",
         f"{matched} THEN UPDATE SET (id, n) = (1, 2)": "whole columns",
         f"{matched} THEN UPDATE SET n = 1 WHERE false": "WHERE after an action",
-        f"{matched} THEN UPDATE SET *": "one column 'n' in the source",
+        f"{matched} THEN UPDATE SET *": '"s" does not have a column named "n"',
         f"{matched} THEN UPDATE SET *, n = 1": "nothing after it",
         f"{matched} THEN UPDATE SET n = sum(m)": "aggregate",
         f"{matched} THEN DELETE WHEN MATCHED AND m = 5 THEN DELETE": "after the others",
-        f"{matched} THEN INSERT VALUES (1, 2)": "INSERT is not allowed in a MATCHED",
+        f"{matched} THEN INSERT VALUES (1, 2)": "WHEN NOT MATCHED with THEN INSERT",
         f"{new} THEN INSERT (n) VALUES (m)": "NOT NULL",
         f"{new} THEN INSERT VALUES (id, 1 / m)": "zero",
-        f"{new} THEN INSERT VALUES (id)": "one row of 2 VALUES",
-        f"{new} THEN INSERT VALUES (id, t.n)": "No field named t.n",
-        f"{new} AND t.n IS NULL THEN INSERT VALUES (id, m)": "No field named t.n",
+        f"{new} THEN INSERT VALUES (id)": "2 values in a row",
+        f"{new} THEN INSERT VALUES (id, t.n)": 'table "t" not found',
+        f"{new} AND t.n IS NULL THEN INSERT VALUES (id, m)": 'table "t" not found',
         f"{new} BY SOURCE THEN UPDATE SET *": "no source row",
         "MERGE INTO t USING t ON true WHEN MATCHED THEN DELETE": "give one an alias",
         "MERGE INTO t USING": "too early",

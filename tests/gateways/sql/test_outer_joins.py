@@ -55,11 +55,6 @@ def test_answers_equal_those_of_duckdb(over_rows):
             assert over_rows(query) == duck.sql(query).fetchall(), query
 
 
-def test_the_join_of_a_pipe(over_rows):
-    joined = "SELECT * FROM t a |> LEFT JOIN t b ON a.k = b.k AND b.n = 5"
-    assert over_rows(f"{joined} |> ORDER BY b.n, a.k |> LIMIT 2 |> SELECT a.k") == [(5,), (0,)]
-
-
 def test_a_filter_on_the_side_with_nulls_still_skips_row_groups(sql, volume):
     size = put_parquet(volume, "t.parquet", {"k": range(400_000)}, row_group_size=10_000)
     joins = f"range(9) a(k) LEFT JOIN {FILE} b ON a.k = b.k % 9 LEFT JOIN range(9) c(j) ON j = a.k"

@@ -1,4 +1,6 @@
-"""Random statements give DuckDB's answer, or a refusal that names a way round.
+"""Random statements give the answers of plain DuckDB, without its optimizer, on the same rows.
+
+That tests Holdfast's part: pruning, deletes, types and writes.
 
 A failure prints its seed. HOLDFAST_SEED=seed repeats a run.
 """
@@ -18,10 +20,7 @@ from tests.support.sql.sample_tables import same_rows, store_tables
 from tests.support.sql.statements import Statements
 
 QUERIES, CHANGES, MERGES = 110, 8, 2
-WAY_ROUND = re.compile(
-    r"CAST an operand to a wider one|or write a join|compare \(SELECT count|use min or max|"
-    "(compute the keys|differ only in a CAST) in a subquery"
-)
+WAY_ROUND = re.compile("CAST an operand to a wider type")
 
 
 class Comparison:

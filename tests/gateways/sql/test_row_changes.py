@@ -22,7 +22,7 @@ def read_by_pyiceberg(volume, **options):
 
 def test_only_the_files_with_matching_rows_are_rewritten(sql, volume):
     sql("CREATE TABLE t (n BIGINT NOT NULL, part TEXT) PARTITIONED BY (part)")
-    sql("INSERT INTO t SELECT value, nullif('p' || (value % 3), 'p0') FROM range(9)")
+    sql("INSERT INTO t SELECT value, nullif('p' || (value % 3), 'p0') FROM range(9) r(value)")
     before = files_of(volume)
     assert sql("DELETE FROM t WHERE part <> 'p1' AND n > 2") == [(2,)]
     assert len(before.keys() & files_of(volume).keys()) == 2
@@ -44,7 +44,7 @@ def test_only_the_files_with_matching_rows_are_rewritten(sql, volume):
 
 
 def test_a_condition_is_evaluated_once_for_each_row(sql):
-    sql("CREATE TABLE t AS SELECT value AS n, false AS chosen FROM range(200000)")
+    sql("CREATE TABLE t AS SELECT value AS n, false AS chosen FROM range(200000) r(value)")
     [(count,)] = sql("UPDATE t SET chosen = true WHERE random() < 0.5")
     found = sql("SELECT count(*), count(DISTINCT n), count(*) FILTER (WHERE chosen) FROM t")
     assert found == [(200_000, 200_000, count)]
@@ -57,7 +57,7 @@ def test_a_change_that_fails_leaves_the_table_as_it_was(sql, volume, limited):
         "UPDATE t SET n = nullif(n, 1)": "NOT NULL",
         "UPDATE t SET n = 1 / n": "zero",
         "UPDATE t SET n = 1, N = 2": "twice",
-        "UPDATE t SET m = 1": "field named m",
+        "UPDATE t SET m = 1": "no column 'm'",
         "UPDATE t SET f = CAST('NaN' AS DOUBLE)": "NaN",
         "DELETE FROM t WHERE n = 0 LIMIT 1": "LIMIT",
         "DELETE FROM t WHERE n = 0) OR (true": "closes nothing",
@@ -82,13 +82,13 @@ def test_concurrent_changes_lose_nothing(sql):
 
 
 def test_partitions_and_overwriting(sql, volume):
-    query = "SELECT value AS n, to_timestamp(value * 43200) AS at, 'ab' || value AS s FROM range(4)"
+    query = "SELECT n, to_timestamp(n * 43200) AS at, 'ab' || n AS s FROM range(4) r(n)"
     sql(f"CREATE TABLE t PARTITIONED BY (days(at), truncate(2, s), bucket(1, n)) AS {query}")
     assert sorted(it.partition[0] for it in files_of(volume).values()) == [0, 1]
     assert sql("DELETE FROM t WHERE at < '1970-01-02' AND s LIKE 'ab1%'") == [(1,)]
     assert sql("INSERT OVERWRITE TABLE t SELECT * FROM t WHERE n > 0") == [(2,)]
     assert read_by_pyiceberg(volume) == [2, 3]
-    sql("CREATE OR REPLACE TABLE t PARTITIONED BY (n) AS SELECT value AS n FROM range(3)")
+    sql("CREATE OR REPLACE TABLE t PARTITIONED BY (n) AS SELECT value AS n FROM range(3) r(value)")
     assert len(files_of(volume)) == 3
     assert sql("SELECT n FROM t WHERE n = 1") == [(1,)]
     sql("CREATE OR REPLACE TABLE t AS SELECT 7 AS n, 8 AS m")
@@ -161,7 +161,7 @@ def test_copy_to_a_volume(sql, volume, limited, ending):
     url = f"'holdfast://./out/t.{ending}'"
     assert sql(f"COPY t TO {url}") == [(2,)]
     with pytest.raises(InvalidArgument, match="zero"):
-        sql(f"COPY (SELECT 1 / (900000 - value) FROM range(1000000)) TO {url}")
+        sql(f"COPY (SELECT 1 / (900000 - range) FROM range(1000000)) TO {url}")
     with pytest.raises(PermissionDenied):
         sql(f"COPY (SELECT 1) TO {url}", client=limited(actions=["read", "list"]))
     assert sql(f"SELECT * FROM {url} ORDER BY 1") == rows

@@ -108,21 +108,21 @@ def test_the_scan_and_the_result_have_one_clock(topic, scan):
     first_ms = time.time_ns() // 1_000_000
     topic.produce_many(Record(b"", timestamp_ms=first_ms + it) for it in range(10_000))
     # The remainder maps any time into the records, so a second reading would select another one.
-    wanted = f"{first_ms} + CAST(now() AS BIGINT) / 1000 % 10000"
+    wanted = f"{first_ms} + epoch_us(now()) % 10000"
     chosen = f'"offset" = {wanted} - {first_ms}'
     for _ in range(3):
         ((found, expected),), nbytes = scan(
-            f"SELECT timestamp, to_timestamp_millis({wanted}) FROM t WHERE {chosen}"
+            f"SELECT timestamp, epoch_ms({wanted}) FROM t WHERE {chosen}"
         )
         assert found == expected.replace(tzinfo=UTC) and nbytes < 1000
-    clocks = "CAST(now() AS DATE) = current_date AND CAST(now() AS TIME) = current_time"
+    clocks = "CAST(now() AS DATE) = current_date AND CAST(now()::timestamp AS TIME) = localtime"
     assert scan(f"SELECT {clocks}")[0] == [(True,)]
 
 
 def test_the_columns_of_clocks_keep_their_names_and_types(gateway, library):
-    schema = library.sql("SELECT now(), current_date, current_time").schema
-    assert schema.names == ["now()", "current_date()", "current_time()"]
-    assert [*map(str, schema.types)] == ["timestamp[ns, tz=UTC]", "date32[day]", "time64[ns]"]
+    schema = library.sql("SELECT now(), current_date, localtime").schema
+    assert schema.names == ["now()", "current_date", "localtime"]
+    assert [*map(str, schema.types)] == ["timestamp[us, tz=UTC]", "date32[day]", "time64[us]"]
 
 
 def random_comparison(draw, records):

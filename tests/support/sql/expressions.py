@@ -4,7 +4,7 @@
 comparisons 5, BETWEEN, IN and LIKE 6, `||` and bitwise operators 7, sums 8, products 9, others 10.
 """
 
-from tests.support.sql.dialects import HOLE, filled
+from tests.support.sql.dialects import HOLE
 
 COLUMNS = {
     "int": ["id", "k", "k", "g", "m"],
@@ -67,7 +67,7 @@ PRODUCTIONS = {
     "int": [
         *((8, "<int:8> + <int:9>"), (8, "<int:8> - <int:9>"), (9, "<int:9> * <int:10>")),
         *((9, "<int:9> / nullif(<int>, 0)"), (9, "<int:9> % 3"), (9, "- <int:10>")),
-        *((7, "<int:8> & <int:8>"), (7, "<int:8> | <int:8>"), (7, "<int:9> ^ <int:9>")),
+        *((7, "<int:8> & <int:8>"), (10, "(<int:8> | <int:8>)"), (10, "xor(<int>, <int>)")),
         *((10, "abs(<int>)"), (10, "length(<text>)"), (10, "CAST(<decimal> AS INT)")),
         *((10, "TRY_CAST(<float> AS INT)"), (10, "CAST(<bool> AS INT)")),
         (10, "CAST(TRY_CAST(<big_column> AS SMALLINT) AS INT)"),
@@ -164,10 +164,12 @@ class Expressions:
         return text if own >= level else f"({text})"
 
     def fill(self, template, depth=2):
-        same, parts = self.column("int"), []
-        for kind, level in HOLE.findall(template):
-            parts.append(same if kind == "same" else self.draw(kind, depth, int(level or 0)))
-        return filled(template, parts)
+        same = self.column("int")
+
+        def part(hole):
+            return same if hole[1] == "same" else self.draw(hole[1], depth, int(hole[2] or 0))
+
+        return HOLE.sub(part, template)
 
     def _draw(self, kind, depth):
         random = self.random
@@ -178,8 +180,7 @@ class Expressions:
             text = random.choice(LITERALS[base])
             return 8 if " + " in text else 9 if text.startswith("-") else 10, text
         if leaf == "column" or (base not in ("bool", "span") and random.random() > depth * 0.35):
-            text = self.column(base)
-            return 10, filled("<big_column>", [text]) if base == "big" else text
+            return 10, self.column(base)
         if depth <= 0 and (base == "span" or random.random() < 0.15):
             return self._draw(f"{base}_{'literal' if base == 'span' else 'column'}", 0)
         if base == "bool" and self._subquery and depth > 0 and random.random() < 0.5:

@@ -76,7 +76,7 @@ def store_tables(random, volume):
             update.union_by_name(rows.schema)
         table.append(rows)
     duck = duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1})
-    for setting in (*SETTINGS, "PRAGMA disable_optimizer"):
+    for setting in (*SETTINGS, "SET enable_optimizer = false"):
         duck.execute(setting)
     for name, tables in parts.items():
         duck.register("given", pa.concat_tables(tables, promote_options="default"))

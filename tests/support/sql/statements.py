@@ -1,6 +1,6 @@
 """A grammar of SQL statements over the tables of `tests.support.sql.sample_tables`."""
 
-from tests.support.sql.dialects import either, filled
+from tests.support.sql.dialects import either
 from tests.support.sql.expressions import COLUMNS, VALUES, Expressions
 
 SOURCES = ["a", either("'holdfast://./b/*.parquet'", "b"), either("'holdfast://./c.parquet'", "c")]
@@ -286,7 +286,7 @@ class Statements:
                 "SELECT id FROM q p WHERE NOT EXISTS (SELECT 1 FROM q WHERE k = p.k AND v > p.v)",
                 "SELECT v FROM q WHERE id < 4 UNION ALL SELECT v FROM q WHERE id > 8",
             ]
-        return f"WITH q {filled('AS (<query>)', [body])} {self.random.choice(uses)}"
+        return f"WITH q AS MATERIALIZED ({body}) {self.random.choice(uses)}"
 
     def _set_operation(self):
         kinds = self.random.sample(list(COLUMNS), self.random.choice([1, 2]))

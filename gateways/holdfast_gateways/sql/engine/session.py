@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import count
@@ -18,6 +19,10 @@ from holdfast_gateways.sql.syntax.tokens import literal, quoted
 
 Node = Any
 """A part of a tree that DuckDB has written as JSON."""
+_HIDING_OPTIMIZERS = "statistics_propagation, in_clause, top_n, join_order, build_side_probe_side"
+"""These would drop the scans of empty tables, turn filters into joins, or only take time."""
+_NOT_FINITE = re.compile(r'(?<="value":)-?(nan|inf\w*)', re.IGNORECASE)
+"""How DuckDB writes the floats that JSON lacks."""
 
 
 @dataclass(frozen=True)
@@ -78,8 +83,7 @@ class Session:
 
     def plan(self, sql: str, is_optimized: bool) -> Node | None:
         """Returns the plan of a query on empty tables, or None if DuckDB cannot write it."""
-        # Statistics would show that the tables are empty, and the plan would lose their scans.
-        self.execute("SET disabled_optimizers = 'statistics_propagation'")
+        self.execute(f"SET disabled_optimizers = '{_HIDING_OPTIMIZERS}'")
         try:
             found = self._serialized(f"json_serialize_plan(?, optimize := {is_optimized}", sql)
         finally:
@@ -88,4 +92,5 @@ class Session:
 
     def _serialized(self, call: str, sql: str) -> Node:
         query = f"SELECT {call}, skip_null := true)"
-        return json.loads(self._cursor.execute(query, [sql]).fetchall()[0][0])
+        text = self._cursor.execute(query, [sql]).fetchall()[0][0]
+        return json.loads(_NOT_FINITE.sub("null", text))

@@ -25,6 +25,7 @@ _TESTS: dict[str, Callable[[Any, Any], bool]] = {
     ">": operator.gt,
     ">=": operator.ge,
     "in": lambda value, values: value in values,
+    "prefix": str.startswith,
 }
 
 

@@ -52,6 +52,7 @@ _PREDICATES = {
     ">": expressions.GreaterThan,
     ">=": expressions.GreaterThanOrEqual,
     "in": expressions.In,
+    "prefix": expressions.StartsWith,
 }
 FILE, ROW = "#file", "#row"
 POSITION = pa.schema({FILE: pa.int64(), ROW: pa.int64()})

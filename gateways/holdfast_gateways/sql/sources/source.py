@@ -26,7 +26,7 @@ class Bound(NamedTuple):
 
     column: str
     operator: str
-    """One of <, <=, >, >= and "in"."""
+    """One of <, <=, >, >=, "in" and "prefix"."""
     value: Any
     """The value to compare with. For "in", it is a frozenset of values."""
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import fields
 from typing import Any
@@ -60,19 +59,9 @@ def _only(bounds: Sequence[Bound], column: str) -> Any:
     return next((min(each) for each in _values(bounds, column, "in") if len(each) == 1), None)
 
 
-def _prefix(bounds: Sequence[Bound], column: str) -> str:
-    """Returns a prefix of all texts within the bounds. LIKE 'ab%' gives >= 'ab' and < 'ac'."""
-    lowest: str = max(_values(bounds, column, ">", ">="), default="")
-    highest: str = min(_values(bounds, column, "<", "<="), default="")
-    shared = os.path.commonprefix([lowest, highest])  # noqa: RUF071
-    start = lowest[: len(shared) + 1]
-    is_next = start != shared and highest == shared + chr(min(ord(start[-1]) + 1, 0x10FFFF))
-    return start if is_next and highest in _values(bounds, column, "<") else shared
-
-
 def file_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
     """Yields every file that the key may list."""
-    wanted = _only(bounds, "path") or _prefix(bounds, "path")
+    wanted = _only(bounds, "path") or max(_values(bounds, "path", "prefix"), key=len, default="")
     key = scope.cluster.keys.list()[0] if split_token(scope.job.key) else None
     for volume in scope.cluster.volumes():
         if not allowed(bounds, "volume", volume):

@@ -7,7 +7,7 @@ change its meaning.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, takewhile
 from typing import NamedTuple
 
@@ -28,6 +28,8 @@ _CONVERSIONS = {
     **dict.fromkeys(("varchar", "text", "string", "char", "bpchar", "nvarchar", "json"), AS_TEXT),
     **dict.fromkeys(("blob", "bytea", "binary", "varbinary"), AS_BYTES),
 }
+_NAMES = r"DEFAULT \.|AT(?! TIME ZONE| LOCAL)"
+"""DuckDB reserves these words, which are the default namespace and a usual column for times."""
 _AFTER_PIVOT = ("USING", "GROUP", "ORDER", "LIMIT", ")")
 
 
@@ -54,8 +56,10 @@ class ParsedQuery:
     """A query that only reads, and only from what Holdfast resolves. Raises InvalidArgument."""
 
     def __init__(self, sql: str, parse: Callable[[str], Node]) -> None:
-        self._tokens = tokens = tokens_of(sql)
+        tokens = tokens_of(sql)
         check_tokens(tokens)
+        names = {at: quoted(tokens.name(at)) for at in tokens.find(_NAMES)}
+        self._tokens = tokens = tokens_of(tokens.edited(names))
         completed = dict(_pivot_values(tokens))
         self.has_pivot = bool(completed)
         """Whether the result's columns depend on the data."""
@@ -70,22 +74,23 @@ class ParsedQuery:
 
     def _statement(self, tree: Node) -> Node:
         if tree.get("error_type") == "parser":
-            before = self._tokens.sql.encode()[: int(tree.get("position", 0))].decode(
-                errors="ignore"
-            )
-            place = f", after ...{before[-40:].strip()}" if before else ""
-            raise InvalidArgument(tree["error_message"] + place)
+            message, tokens = tree["error_message"], self._tokens
+            if at := min(bisect_right(self._ends, int(tree.get("position", 0))), len(tokens) - 1):
+                message += f", after {tokens.text(max(0, at - 6), at)[-60:]}"
+            if message.startswith("syntax error") and tokens.word(at).isalpha():
+                message += ": if that word is a name, write it in double quotes"
+            raise InvalidArgument(message)
         if tree["error"] or len(tree["statements"]) != 1:
             raise Unsupported("the statement is not a query, nor a change that the SQL guide lists")
         return tree["statements"][0]
 
-    def with_tables(self, names: Sequence[str]) -> str:
-        """Returns the query on other tables, which are given in the order of `references`."""
-        edits, by_reference = dict(self._edits), dict(zip(self.references, names, strict=True))
+    def with_tables(self, tables: Iterable[str]) -> str:
+        """Returns the query on other FROM items, which are given in the order of `references`."""
+        edits, by_reference = dict(self._edits), dict(zip(self.references, tables, strict=True))
         for place, (reference, has_alias) in self._places.items():
             alias = "" if has_alias else f" AS {quoted(reference.parts[-1])}"
             edits |= dict.fromkeys(place, "")
-            edits[place.start] = f" {quoted(by_reference[reference])}{alias} "
+            edits[place.start] = f" {by_reference[reference]}{alias} "
         return self._tokens.text(0, len(self._tokens), edits)
 
     def _at(self, node: Node) -> int:

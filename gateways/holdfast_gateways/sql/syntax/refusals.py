@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 
 from holdfast.errors import Unsupported
@@ -20,7 +21,9 @@ _FUNCTIONS = {
 _PHRASES = {
     "SIMILAR TO": "SIMILAR TO is not supported: use LIKE, or ~ with a regular expression",
     r"AT \( (VERSION|TIMESTAMP)": "write FOR VERSION AS OF or FOR TIMESTAMP AS OF after the table",
+    r"0[XB]\w+": "a number cannot begin with 0x or 0b: write X'1F' for bytes, or '0x1F'::INT",
 }
+_AFTER_OPERAND = re.compile("[,=<>)]|AND|OR|AS|FROM|WHERE|WHEN|THEN|ELSE|END")
 _LIKE = ("~~", "!~~", "~~*", "!~~*")
 
 
@@ -29,6 +32,10 @@ def check_tokens(tokens: Tokens) -> None:
     for phrase, message in _PHRASES.items():
         if next(tokens.find(phrase), None) is not None:
             raise Unsupported(message)
+    for at in tokens.find(r"(?<!\| )\|(?! \|)"):
+        following = map(tokens.word, tokens.outermost(at + 1, len(tokens)))
+        if next((it for it in following if it in "&|" or _AFTER_OPERAND.fullmatch(it)), "") == "&":
+            raise Unsupported("A | B & C has two meanings: write A | (B & C) or (A | B) & C")
 
 
 def check_node(node: Node, own_functions: Collection[str]) -> None:

@@ -24,6 +24,7 @@ _ACTIONS = {
     _SOURCE_ONLY: ("INSERT",),
     _TARGET_ONLY: ("UPDATE", "DELETE"),
 }
+_NOT_IN_VALUES = ("WHERE", "RETURNING", "LIMIT")
 _QUERY_STARTS = ("SELECT", "WITH", "VALUES", "FROM", "PIVOT", "UNPIVOT", "(")
 
 
@@ -74,10 +75,14 @@ def changed_rows(kind: str, sql: str, alias: str, schema: pa.Schema) -> str:
     end = _first(tokens, range(len(tokens)), "WHERE")
     if kind == "delete" and end:
         raise Unsupported(
-            "write DELETE FROM TABLE_NAME WHERE ..., with a subquery for other tables"
+            "DELETE does not take that clause: name other tables in a subquery of WHERE"
         )
     values = _assignments(tokens, range(end), schema, alias) if kind == "update" else {}
-    where = f" WHERE ({tokens.text(end + 1, len(tokens))})" if end < len(tokens) else ""
+    if end == len(tokens) - 1:
+        raise InvalidArgument(f"the {kind.upper()} statement ends too early")
+    where = (
+        f" WHERE {_expression(tokens, range(end + 1, len(tokens)))}" if end < len(tokens) else ""
+    )
     rows = f"{quoted(TARGET)} AS {quoted(alias)}{where}"
     stored = schema if values else pa.schema([])
     return _unpacked([_select([_Clause("true", kind.upper(), values)], alias, stored, rows)])
@@ -90,6 +95,8 @@ class _Merge:
         self._tokens, self._alias, self._schema = tokens, alias, schema
         outermost = set(tokens.outermost(0, len(tokens)))
         self._starts = [at for at in tokens.find("WHEN (NOT )?MATCHED") if at in outermost]
+        if len(tokens) < 2:
+            raise InvalidArgument("the MERGE statement ends too early")
         if not self._starts:
             raise InvalidArgument("MERGE needs a clause WHEN MATCHED or WHEN NOT MATCHED")
         self._on = on = _first(tokens, range(self._starts[0]), "ON")
@@ -156,6 +163,8 @@ class _Merge:
                     "WHEN NOT MATCHED BY SOURCE has no source row for UPDATE SET *"
                 )
             return {it: f"{quoted(self._source)}.{quoted(it)}" for it in names}
+        if "*" in (tokens.word(place.start), tokens.word(place.start + 1)):
+            raise InvalidArgument("the * in MERGE sets all columns, and takes nothing after it")
         if action != "INSERT":
             return (
                 _assignments(tokens, place, self._schema, self._alias) if action == "UPDATE" else {}
@@ -196,6 +205,12 @@ def _first(tokens: Tokens, place: range, word: str) -> int:
 
 
 def _expression(tokens: Tokens, place: range) -> str:
+    if any(
+        it in _NOT_IN_VALUES for it in map(tokens.word, tokens.outermost(place.start, place.stop))
+    ):
+        raise Unsupported(
+            "a change takes no RETURNING or LIMIT, and no WHERE after an action of MERGE"
+        )
     is_default = tokens.words[place.start : place.stop] == ["DEFAULT"]
     return "NULL" if is_default else f"({tokens.text(place.start, place.stop)})"
 

@@ -45,6 +45,7 @@ _REPLACEMENTS = {
     r'(, )?"([^"]*\.)?#(file|row|no file)"': "",
     r" when casting from source column (c\d+|\"?#\d+\"?)": "",
     r"'//\(": "'/(",
+    r'Values list (".*") does not have': r"Table \1 does not have",
     r"\s*\n\s*": " ",
 }
 _OVERFLOW = re.compile(r"^Overflow in|INT128.*out of range")

@@ -139,9 +139,12 @@ class Query:
 
         return self._define(columns, "TABLE")
 
+    def _on_empty_tables(self) -> str:
+        return self._parsed.with_tables(map(plans.whole, self._empty_tables))
+
     @cached_property
     def _plan(self) -> Node | None:
-        return self._session.plan(self._parsed.with_tables(self._empty_tables), is_optimized=True)
+        return self._session.plan(self._on_empty_tables(), is_optimized=True)
 
     def _scans(self) -> list[Scan]:
         if not any(it.uses_scan for it in self._sources):
@@ -156,7 +159,7 @@ class Query:
         views = self._define(
             lambda it, names: f"({', '.join(names)}) AS {it.rows(next(scans))}", "VIEW"
         )
-        sql = self._parsed.with_tables(views)
+        sql = self._parsed.with_tables(map(quoted, views))
         if not self._explain:
             return self._session.relation(sql)
         plan = pa.record_batch([*zip(*self._session.rows(self._explain + sql), strict=True)], _PLAN)
@@ -187,7 +190,7 @@ class Query:
         nulls = {
             at: f"CAST(NULL AS {sql_type(it)})" if it else "NULL" for at, it in enumerate(types, 1)
         }
-        sql = with_constants(self._parsed.with_tables(self._empty_tables), nulls)
+        sql = with_constants(self._on_empty_tables(), nulls)
         return results.schema_of(self._session.relation(sql))
 
     @cached_property
@@ -196,7 +199,7 @@ class Query:
         numbers = range(1, self._statement.parameter_count + 1)
 
         def inferred(others: Constants) -> dict[int, pa.DataType]:
-            sql = with_constants(self._parsed.with_tables(self._empty_tables), others)
+            sql = with_constants(self._on_empty_tables(), others)
             return plans.parameter_types(self._session.plan(sql, is_optimized=False))
 
         types = inferred({}) if numbers else {}
