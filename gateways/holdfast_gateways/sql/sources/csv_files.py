@@ -1,6 +1,7 @@
 """Reads CSV files in the usual dialects. An ambiguity is an error that names the option to set.
 
-Python's parser is used because it is strict: Arrow's lets a stray quote swallow the next rows.
+Python's strict parser defines what a file means, and words the errors. Arrow's reads the files on
+which the two agree.
 """
 
 from __future__ import annotations
@@ -8,17 +9,22 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import reduce
 from itertools import chain, dropwhile, filterfalse, islice, repeat
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.sources.csv_blocks import Layout
+from holdfast_gateways.sql.sources.csv_headers import Column, value_among_names
 from holdfast_gateways.sql.sources.csv_types import Evidence, Kind, converted
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.source import BATCH_ROWS, remembered
-from holdfast_gateways.sql.sources.text import TextTable, lines_of, malformed
+from holdfast_gateways.sql.sources.text import IrregularError, TextTable, lines_of, malformed
 
 CSV_OPTIONS = {
     "delimiter": r'tab|[^"\r\n]',
@@ -49,6 +55,10 @@ class _Inferred:
     """An empty name marks an empty column, which is left out."""
     evidence: list[Evidence]
     delimiter: str
+    layout: Layout | None
+    """None if the file is not regular."""
+    header_doubt: str
+    """The error if no other file has the same first row, or else ""."""
 
 
 def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTable:
@@ -61,6 +71,9 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
     if not inferred:
         raise InvalidArgument(f"{files[0].url} is empty, so its columns are not known")
     first = next(iter(inferred))
+    doubt = inferred[first].header_doubt
+    if doubt and sum({*it.names} == {*inferred[first].names} for it in inferred.values()) == 1:
+        raise InvalidArgument(doubt)
     columns = {name: Evidence() for name in inferred[first].names if name}
     for file, each in inferred.items():
         if differing := (set(each.names) - {""}) ^ columns.keys():
@@ -75,9 +88,16 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
     _check_decimal_marks(inferred, kinds)
 
     def batches(file: OpenFile, wanted: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        for cells in _Parser(file, options).columns() if file in inferred else ():
-            named = dict(zip(inferred[file].names, cells, strict=True))
-            yield pa.record_batch({it: converted(named[it], kinds[it], options) for it in wanted})
+        if not (found := inferred.get(file)):
+            return
+        numbers = [*map(found.names.index, wanted)]
+        if layout := found.layout:
+            parts = (layout.cells(block, numbers) for block in layout.blocks(file, options))
+        else:
+            parts = (cells for cells in _Parser(file, options).columns(numbers))
+        for cells in parts:
+            pairs = zip(wanted, cells, strict=True)
+            yield pa.record_batch({name: converted(it, kinds[name], options) for name, it in pairs})
 
     return TextTable(pa.schema([(name, kind.type) for name, kind in kinds.items()]), batches)
 
@@ -109,7 +129,7 @@ def _check_decimal_marks(inferred: Mapping[OpenFile, _Inferred], kinds: Mapping[
 
 class _Parser:
     def __init__(self, file: OpenFile, options: Mapping[str, str]) -> None:
-        self._file = file
+        self._file, self._options = file, options
         self._skipped = int(options.get("skip", 0))
         lines: Iterator[str] = islice(lines_of(file, options), self._skipped, None)
         self._dialect: dict[str, Any] = {}
@@ -136,7 +156,12 @@ class _Parser:
         is_stated = "quote" in options or "escape" in options
         self._quotes = None if is_stated else QuoteCheck(file, self.delimiter)
         self._rows = self._parsed_rows()
-        self._read_header(options.get("header") != "false")
+        self._read_header(is_named := options.get("header") != "false")
+        self.layout = None
+        is_usual = self.delimiter.isascii() and not is_spaced and "escape" not in options
+        if is_usual and self.header and (is_named or start == sample[0]):
+            skipped = self.header_line if is_named else self._skipped
+            self.layout = Layout(self.delimiter, not self._dialect, len(self.header), skipped)
 
     def _read_header(self, is_named: bool) -> None:
         self.header: list[str] = []
@@ -211,11 +236,27 @@ class _Parser:
             problem += ", and if its quotes are ordinary text, ?quote=none"
         raise malformed(self._file, self._skipped + self._reader.line_num, problem)
 
-    def columns(self) -> Iterator[list[tuple[str, ...]]]:
+    def columns(self, numbers: Sequence[int]) -> Iterator[list[pa.Array]]:
         """Yields the cells of some rows at a time, by column."""
         filled = filterfalse(self._is_blank_line, self._rows)
         while rows := list(islice(map(self._checked, filled), BATCH_ROWS)):
-            yield list(zip(*rows, strict=True))
+            cells = list(zip(*rows, strict=True))
+            yield [pa.array(cells[number], pa.string()) for number in numbers]
+
+    def regular_columns(self, layout: Layout) -> Iterator[list[pa.Array]]:
+        """Yields what `columns` would. Raises if that could differ, but without the right line."""
+        for block in layout.blocks(self._file, self._options):
+            for row in layout.doubtful_rows(block):
+                lines = [line.decode() for line in row.splitlines(keepends=True)]
+                if self._quotes:
+                    self._quotes.add(-1, lines, next(csv.reader(lines, delimiter=self.delimiter)))
+            cells = layout.cells(block, range(layout.width))
+            matches = map(pc.equal, cells, self.header)
+            if (first := next(matches)).true_count and reduce(pc.and_, matches, first).true_count:
+                raise IrregularError
+            yield cells
+        if self._quotes:
+            self._quotes.finish()
 
     def _is_blank_line(self, row: list[str]) -> bool:
         """Returns whether to skip a row as blank. A full row of empty cells is kept, as nulls."""
@@ -223,28 +264,55 @@ class _Parser:
 
 
 def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:
-    parser = _Parser(file, options)
-    names = [name.strip() for name in parser.header]
+    parser, columns = _Parser(file, options), None
+    if layout := parser.layout:
+        with suppress(IrregularError, InvalidArgument):
+            columns = _surveyed(parser, parser.regular_columns(layout), options)
+    if columns is None:
+        parser, layout = _Parser(file, options), None
+        columns = _surveyed(parser, parser.columns(range(len(parser.header))), options)
+    names = [it.name for it in columns]
 
-    def evidence_of(cells: Sequence[str]) -> Evidence:
-        return Evidence.of(cells, parser.delimiter, options)
+    def question(value: str) -> InvalidArgument:
+        problem = f"{value!r} could be a name or a value: add ?header=true or ?header=false"
+        return malformed(file, parser.header_line, problem)
 
-    found = [Evidence()] * len(names)
-    for columns in parser.columns():
-        found = [old.merged(evidence_of(new)) for old, new in zip(found, columns, strict=True)]
-    for number, (name, evidence) in enumerate(zip(names, found, strict=True)):
+    for number, (name, evidence, *_) in enumerate(columns):
         problem = ""
-        if not name and evidence.has_values:
+        if not name and (evidence.has_values or evidence.marker):
             if number or "" in names[1:]:
                 problem = f"column {number + 1} has no name: add ?skip=LINES or ?header=false"
             names[0] = "column1"  # pandas and R write their index without a name.
         elif name and name in names[:number]:
             problem = f"two columns are named {name!r}: rename one, or add ?header=false&skip=1"
-        elif name and "header" not in options and evidence_of([name]).is_typed:
-            problem = f"{name!r} could be a name or a value: add ?header=true or ?header=false"
+        elif name and "header" not in options:
+            if Evidence().after(pa.array([name]), parser.delimiter, options).is_typed:
+                raise question(name)
         if problem:
             raise malformed(file, parser.header_line, problem)
-    return _Inferred(names, found, parser.delimiter)
+    doubt = ""
+    if "header" not in options and (value := value_among_names(columns, False)) is not None:
+        if value_among_names(columns, is_shared=True) is not None:
+            raise question(value)
+        doubt = question(value).message
+    return _Inferred(names, [it.evidence for it in columns], parser.delimiter, layout, doubt)
+
+
+def _surveyed(
+    parser: _Parser, parts: Iterator[list[pa.Array]], options: Mapping[str, str]
+) -> list[Column]:
+    columns = [Column(name.strip(), Evidence(), [], False) for name in parser.header]
+    for part in parts:
+        columns = [
+            Column(
+                name,
+                evidence.after(cells, parser.delimiter, options),
+                sample or [it.strip() for it in cells[:_SAMPLE_LINES].to_pylist() if it.strip()],
+                has_name or bool(name and pc.equal(cells, name).true_count),
+            )
+            for (name, evidence, sample, has_name), cells in zip(columns, part, strict=True)
+        ]
+    return columns
 
 
 class QuoteCheck:

@@ -7,7 +7,8 @@ more digits than a double holds become decimals.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import NamedTuple
 
@@ -53,6 +54,14 @@ _INTEGER = Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}")
 _LIST = r"^\d+(,(0|[1-9]\d*))?$"
 """Matches a number with a decimal comma that could also be a list of ids."""
 _NO_DIGITS = Digits()
+_NULLS = (
+    *("NA", "na", "N/A", "n/a", "N.A.", "n.a.", "#N/A", "#NA", "<NA>", "NaT", "\\N"),
+    *("NULL", "Null", "null", "(null)", "None", "none", "nil"),
+)
+"""What stands for null in a column whose other cells have a type."""
+_SIGNS = ("-", "--", "\u2013", "\u2014", "?", ".", "..")
+"""What may stand for null there, but also for zero or for the value above."""
+MARKERS = (*_NULLS, *_SIGNS)
 _KINDS = (
     _INTEGER,
     _POINT,
@@ -83,14 +92,25 @@ class Evidence:
     point_digits: Digits = _NO_DIGITS
     comma_digits: Digits = _NO_DIGITS
     """The digits that the numbers need, when read with a decimal point and with a decimal comma."""
+    marker: str = ""
+    """One of the `MARKERS` among the cells, which count as no values. Signs take precedence."""
 
-    @classmethod
-    def of(cls, cells: Sequence[str], delimiter: str, options: Mapping[str, str]) -> Evidence:
-        values = _trimmed(cells, options).drop_null()
-        if not len(values):
-            return cls()
+    def after(self, cells: pa.Array, delimiter: str, options: Mapping[str, str]) -> Evidence:
+        """Returns the evidence of the earlier cells and these."""
+        if not self.kinds:
+            return self
+        values, marker = _trimmed(cells, options).drop_null(), ""
+        if (kept := _nulled(values, MARKERS)).null_count:
+            marker = _chosen(*values.filter(kept.is_null()).unique().to_pylist())
+            values = kept.drop_null()
+        if _INTEGER in self.kinds and len(values):
+            values = _extremes(values)
+        found = self._of(values, delimiter, options) if len(values) else Evidence()
+        return self.merged(replace(found, marker=marker))
+
+    def _of(self, values: pa.Array, delimiter: str, options: Mapping[str, str]) -> Evidence:
         excluded = [_EXCLUDED.get(options.get(name, "")) for name in ("decimal", "dates")]
-        allowed = [kind for kind in _KINDS if kind not in excluded and "types" not in options]
+        allowed = [kind for kind in self.kinds if kind not in excluded and "types" not in options]
         kinds = tuple(kind for kind in allowed if _fits(values, kind))
         ambiguous = listed = ""
         if _POINT in kinds and _COMMA in kinds:
@@ -100,7 +120,7 @@ class Evidence:
         if is_list and delimiter != ";" and "decimal" not in options:
             listed = _first_with(values, ",")
         point, comma = (_digits(values, kind, kinds) for kind in (_POINT, _COMMA))
-        return cls(kinds, True, ambiguous, listed, is_list, point, comma)
+        return Evidence(kinds, True, ambiguous, listed, is_list, point, comma)
 
     @property
     def is_typed(self) -> bool:
@@ -115,6 +135,7 @@ class Evidence:
             self.is_list and other.is_list,
             self.point_digits.merged(other.point_digits),
             self.comma_digits.merged(other.comma_digits),
+            _chosen(self.marker, other.marker),
         )
 
     @property
@@ -135,6 +156,11 @@ class Evidence:
                 "the dates could begin with the day or the month: add ?dates=day-first or "
                 "?dates=month-first to the URL"
             )
+        if self.marker in _SIGNS and self.kind != _TEXT:
+            return (
+                f"{self.marker!r} could stand for a missing value: add ?null={self.marker} to the "
+                "URL if it does, or ?types=text"
+            )
         return ""
 
     @property
@@ -144,6 +170,19 @@ class Evidence:
             return kind
         exact = (self.point_digits if kind == _POINT else self.comma_digits).type
         return _TEXT if exact == pa.string() else kind._replace(type=exact)
+
+
+def _chosen(*markers: str) -> str:
+    return max(markers, key=lambda it: (it in _SIGNS, it))
+
+
+def _extremes(values: pa.Array) -> pa.Array:
+    """Returns only the least and the greatest of plain integers, which give the same evidence."""
+    with suppress(pa.ArrowInvalid):
+        values[:1].cast(pa.int64())  # A cast that fails is slow, because it tries every value.
+        if (numbers := values.cast(pa.int64())).cast(pa.string()).equals(values):
+            return pa.array(map(str, pc.min_max(numbers).values()), pa.string())
+    return values
 
 
 def _first_with(values: pa.Array, pattern: str) -> str:
@@ -156,7 +195,7 @@ def _digits(values: pa.Array, kind: Kind, possible: Sequence[Kind]) -> Digits:
         return _NO_DIGITS
     if _INTEGER in possible:
         return Digits(whole=pc.max(pc.utf8_length(values)).as_py())
-    return Digits.of(_normalized(values, kind).to_pylist())
+    return Digits.of_array(_normalized(values, kind))
 
 
 def _fits(values: pa.Array, kind: Kind) -> bool:
@@ -164,37 +203,47 @@ def _fits(values: pa.Array, kind: Kind) -> bool:
         if not pc.all(pc.match_substring_regex(some, f"^({kind.pattern})$")).as_py():
             return False
     try:
-        _normalized(values, kind).cast(kind.type)
+        if not kind.decimal:
+            _normalized(values, kind).cast(kind.type)
     except pa.ArrowInvalid:  # For example, February 30 matches the pattern but is no date.
         return False
     return True
 
 
-def _trimmed(cells: Sequence[str], options: Mapping[str, str]) -> pa.Array:
-    values = pc.utf8_trim_whitespace(pa.array(cells, pa.string()))
-    return pc.if_else(pc.is_in(values, pa.array(["", options.get("null", "")])), None, values)
+def _trimmed(cells: pa.Array, options: Mapping[str, str]) -> pa.Array:
+    return _nulled(pc.utf8_trim_whitespace(cells), ("", options.get("null", "")))
+
+
+def _nulled(values: pa.Array, texts: Sequence[str]) -> pa.Array:
+    shortest = pc.min(pc.binary_length(values)).as_py() or 0
+    if not (texts := [it for it in texts if len(it.encode()) >= shortest]):
+        return values
+    is_null = pc.is_in(values, pa.array(texts))
+    return pc.if_else(is_null, None, values) if is_null.true_count else values
 
 
 def _normalized(values: pa.Array, kind: Kind) -> pa.Array:
     if kind.iso:
-        values = pc.replace_substring_regex(values, kind.pattern, kind.iso)
-        values = pc.replace_substring_regex(values, r"-(\d)\b", r"-0\1")
-    elif kind.decimal or kind.type == pa.int64():
-        values = pc.replace_substring(values, "\u2212", "-")
-    if kind.decimal:
-        thousands = "," if kind.decimal == "." else "."
-        values = pc.replace_substring_regex(values, f"[{thousands}{_SPACES}]", "")
-        values = pc.replace_substring(values, ",", ".")
+        distinct = values.dictionary_encode()
+        dates = pc.replace_substring_regex(distinct.dictionary, kind.pattern, kind.iso)
+        return pc.replace_substring_regex(dates, r"-(\d)\b", r"-0\1").take(distinct.indices)
+    if kind.decimal or kind == _INTEGER:
+        written = bytes(values.buffers()[2] or b"")
+        marks = {".": "", ",": "."} if kind.decimal == "," else {",": ""}
+        for old, new in (marks | {"\u2212": "-"} | dict.fromkeys(_SPACES, "")).items():
+            if old.encode()[0] in written:
+                values = pc.replace_substring(values, old, new)
     return values
 
 
-def converted(cells: Sequence[str], kind: Kind, options: Mapping[str, str]) -> pa.Array:
+def converted(cells: pa.Array, kind: Kind, options: Mapping[str, str]) -> pa.Array:
     """Returns the values of cells. Text keeps its spaces, and other blank cells are null."""
     values = _trimmed(cells, options)
     if kind == _TEXT:
-        texts = pa.array(cells, pa.string())
-        return pc.if_else(pc.and_not(values.is_null(), pc.utf8_is_space(texts)), None, texts)
-    values = _normalized(values, kind)
+        if not values.null_count:
+            return cells
+        return pc.if_else(pc.and_not(values.is_null(), pc.utf8_is_space(cells)), None, cells)
+    values = _normalized(_nulled(values, _NULLS), kind)
     if pa.types.is_decimal(kind.type):
         return pa.array([text and Decimal(text) for text in values.to_pylist()], kind.type)
     return values.cast(kind.type)

@@ -5,15 +5,23 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from decimal import Decimal
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 _DECIMAL_DIGITS = 38
-_DOUBLE_DIGITS = 15
+DOUBLE_DIGITS = 15
 """A double holds every number with this many digits, and some with 16 or 17."""
 _EXPONENT_DIGITS_MAX = 9
 _AMOUNT_SCALE_MAX = 9
+
+
+def is_shortest(numbers: pa.Array) -> Any:
+    """Returns a NumPy mask of the texts that are the shortest form of a double."""
+    printed = numbers.cast(pa.float64()).cast(pa.string())
+    return pc.equal(printed, numbers).to_numpy(zero_copy_only=False, writable=True)
 
 
 class Digits(NamedTuple):
@@ -39,11 +47,27 @@ class Digits(NamedTuple):
         for text in numbers:
             before, _, after = text.partition(".")
             is_plain = (after or before).isdigit()
-            if is_plain and (len(text) <= _DOUBLE_DIGITS or repr(float(text)) == text):
+            if is_plain and (len(text) <= DOUBLE_DIGITS or repr(float(text)) == text):
                 whole, scale = max(whole, len(before)), max(scale, len(after))
             else:
                 found = found.merged(cls._of_unusual(text))
         return found.merged(cls(whole, scale))
+
+    @classmethod
+    def of_array(cls, numbers: pa.Array) -> Digits:
+        """Returns what `of` would, and calls it only for the numbers that are not plain."""
+        lengths = pc.binary_length(numbers).to_numpy()
+        points = pc.find_substring(numbers, ".").to_numpy()
+        whole = np.where(points < 0, lengths, points)
+        is_plain = is_shortest(numbers) if lengths.max() > DOUBLE_DIGITS else False
+        is_plain |= lengths <= DOUBLE_DIGITS
+        offsets = np.cumsum(lengths)
+        data = np.frombuffer(pa.concat_arrays([numbers]).buffers()[2], np.uint8, offsets[-1])
+        is_plain[np.searchsorted(offsets, np.flatnonzero(data > ord("9")), "right")] = False
+        found = cls(
+            *(int(it.max(initial=0, where=is_plain)) for it in (whole, lengths - whole - 1))
+        )
+        return found.merged(cls.of(numbers.filter(~is_plain).to_pylist()))
 
     @classmethod
     def _of_unusual(cls, text: str) -> Digits:
@@ -59,7 +83,7 @@ class Digits(NamedTuple):
             math.isfinite(double) and Decimal(f"{double:.{len(digits) - 1}e}") == number
         )
         whole, scale = max(len(digits) + exponent, 0), max(-exponent, 0)
-        is_short = float(f"{double:.{_DOUBLE_DIGITS}g}") == double
+        is_short = float(f"{double:.{DOUBLE_DIGITS}g}") == double
         has_noise = is_short and not is_double and scale > _AMOUNT_SCALE_MAX
         return cls(whole, scale, is_double, is_printed, bool(written_exponent) or has_noise)
 

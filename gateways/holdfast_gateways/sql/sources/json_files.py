@@ -1,23 +1,37 @@
-"""Reads JSON objects, one after another or in arrays. A field with mixed types is text."""
+"""Reads JSON objects, one after another or in arrays. A field with mixed types is text.
+
+Python's parser defines what a file means, and words the errors. If each line is one object, it
+parses only the lines that could change a type, and Arrow's reader moves the rows.
+"""
 
 from __future__ import annotations
 
+import io
 import json
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from functools import reduce
 from itertools import chain, islice
 from typing import Any, cast
 
 import pyarrow as pa
+import pyarrow.json
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.digits import Digits
+from holdfast_gateways.sql.sources.json_lines import lines_in, news_among
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.source import batches_of, remembered
-from holdfast_gateways.sql.sources.text import TextTable, lines_of, malformed
+from holdfast_gateways.sql.sources.text import (
+    IrregularError,
+    TextTable,
+    blocks_of,
+    lines_of,
+    malformed,
+)
 
 Shape = Any
 """An inferred type: None (only nulls), a key of `_TYPES`, Digits, or a list or dict of shapes."""
@@ -43,19 +57,51 @@ class _Number(str):
 
 def json_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTable:
     """Returns the rows of the files. A field that a row lacks is null."""
-    shape = reduce(_merged, (remembered(_infer, file, options) for file in files))
+    inferred = {file: remembered(_infer, file, options) for file in files}
+    shape = reduce(_merged, (each for each, _ in inferred.values()))
     if not shape:
         raise InvalidArgument(f"{files[0].url} has no fields, so its columns are not known")
 
     def batches(file: OpenFile, columns: Sequence[str]) -> Iterator[pa.RecordBatch]:
         wanted = {name: shape[name] for name in columns}
-        fit = _fitter(wanted)
+        schema, fit, (_, is_lines) = pa.schema(_type_of(wanted)), _fitter(wanted), inferred[file]
         try:
-            yield from batches_of(pa.schema(_type_of(wanted)), map(fit, _Parser(file, options)))
+            if not is_lines:
+                yield from batches_of(schema, map(fit, _Parser(file, options)))
+            for block in blocks_of(file, options) if is_lines else ():
+                rows = map(fit, _rows_in(io.BytesIO(block)))
+                yield from _read_by_arrow(block, schema) or batches_of(schema, rows)
         except UnicodeError:
             raise InvalidArgument(f"{file.url} has a text with half a surrogate pair") from None
 
     return TextTable(pa.schema(_type_of(shape)), batches)
+
+
+def _read_by_arrow(block: bytes, schema: pa.Schema) -> list[pa.RecordBatch]:
+    """Returns no batch if Arrow refuses a value, as it does a number in a field of text."""
+    if "decimal" in str(schema.types):  # Arrow does not check that a decimal's digits fit.
+        return []
+    try:
+        table = pyarrow.json.read_json(
+            pa.BufferReader(block),
+            pyarrow.json.ReadOptions(use_threads=False, block_size=len(block) + 1),
+            pyarrow.json.ParseOptions(explicit_schema=schema, unexpected_field_behavior="ignore"),
+        )
+        table.validate(full=True)
+    except pa.ArrowInvalid:
+        return []
+    return list(table.to_batches())
+
+
+def _rows_in(lines: Iterable[bytes]) -> Iterator[dict[str, Any]]:
+    for line in filter(bytes.strip, lines):
+        try:
+            row = _DECODER.decode(line.decode())
+        except (ValueError, RecursionError):
+            raise IrregularError from None
+        if not isinstance(row, dict):
+            raise IrregularError
+        yield row
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -68,15 +114,15 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
+_DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_float=_Number, parse_constant=_Number)
+
+
 class _Parser:
     """Yields a file's objects. It holds about one in memory, however the lines are broken."""
 
     def __init__(self, file: OpenFile, options: Mapping[str, str]) -> None:
         self._file, self._pieces = file, lines_of(file, options, _PIECE_CHARACTERS)
         self._text, self._position, self._first_line = "", 0, 1
-        self._decode = json.JSONDecoder(
-            object_pairs_hook=_object, parse_float=_Number, parse_constant=_Number
-        ).raw_decode
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
         while self._peek():
@@ -127,7 +173,7 @@ class _Parser:
             raise self._error(f"a row is expected, and {found} is not an object")
         while True:
             try:
-                row, self._position = self._decode(self._text, self._position)
+                row, self._position = _DECODER.raw_decode(self._text, self._position)
             except json.JSONDecodeError as error:
                 is_near_end = len(self._text) - error.pos <= _TOKEN_CHARACTERS_MAX
                 is_cut = is_near_end or error.msg.startswith("Unterminated")
@@ -143,17 +189,34 @@ class _Parser:
                 return cast(dict[str, Any], row)
 
 
-def _infer(file: OpenFile, options: Mapping[str, str]) -> Shape:
-    shape: Shape = {}
-    rows = iter(_Parser(file, options))
+def _infer(file: OpenFile, options: Mapping[str, str]) -> tuple[Shape, bool]:
+    """Returns the shape of the rows, and whether each is one line."""
+    shape, is_lines = None, False
     try:
-        while some := list(islice(rows, _INFERRED_ROWS)):
-            shape = _merged(shape, _shape_of(some))
+        with suppress(IrregularError):
+            shape, is_lines = reduce(_after_block, blocks_of(file, options), {}), True
+        if not is_lines:
+            shape = _after_rows({}, iter(_Parser(file, options)))
         pa.schema(_type_of(shape or {"": None}))  # Raises if Arrow refuses the depth or a name.
     except (RecursionError, pa.ArrowInvalid):
         raise InvalidArgument(f"{file.url} has an object that is nested too deeply") from None
     except UnicodeError:
         raise InvalidArgument(f"{file.url} has a key with half a surrogate pair") from None
+    return shape, is_lines
+
+
+def _after_block(shape: Shape, block: bytes) -> Shape:
+    lines = lines_in(block)
+    # What the first few new lines add to the shape often explains the others.
+    for count in (_INFERRED_ROWS, _INFERRED_ROWS**2, len(lines)):
+        lines = news_among(lines, shape)
+        shape, lines = _after_rows(shape, _rows_in(lines[:count].to_pylist())), lines[count:]
+    return shape
+
+
+def _after_rows(shape: Shape, rows: Iterator[dict[str, Any]]) -> Shape:
+    while some := list(islice(rows, _INFERRED_ROWS)):
+        shape = _merged(shape, _shape_of(some))
     return shape
 
 
