@@ -37,7 +37,7 @@ def _number(decimal: str, thousands: str) -> Kind:
     # Allow more than two thousands separators only with a fraction, or an IP address would match.
     grouped, fraction = rf"[1-9]\d{{0,2}}([{thousands}{_SPACES}]\d{{3}})", rf"[{decimal}]\d+"
     whole = rf"0|[1-9]\d{{0,14}}|{grouped}{{1,2}}"
-    digits = rf"{whole}|({whole}|{grouped}{{3,4}})?{fraction}"
+    digits = rf"{whole}|({whole}|{grouped}{{3,4}}|[1-9]\d+)?{fraction}"
     return Kind(
         pa.float64(), rf"[-\x{{2212}}]?(({digits})([eE][+-]?\d{{1,3}})?|inf)|NaN|nan", decimal
     )

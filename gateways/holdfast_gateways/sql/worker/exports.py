@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import IO
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.engine.types import client_schema
 from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.syntax.tokens import literal, quoted
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_kvstore.runtime.grouping import grouped
-from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
-_ROW_GROUP_BYTES = 64 << 20
+_ROW_GROUP_BYTES, _ROW_GROUP_ROWS = 64 << 20, 128 << 10
+_NOT_FINITE = re.compile(rb'("[^"\\]*(?:\\.[^"\\]*)*")|NaN|-?Infinity')
+_AS_STRING = {b"NaN": b'"nan"', b"Infinity": b'"inf"', b"-Infinity": b'"-inf"'}
 
 
 def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
@@ -28,7 +30,7 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
         raise InvalidArgument(f"COPY writes one file: {url} must be '{SCHEME}VOLUME/PATH.parquet'")
     if not (write := _WRITERS.get(options.get("format") or path.rpartition(".")[2].lower())):
         raise InvalidArgument(f"COPY cannot write {url}: its formats are {', '.join(_WRITERS)}")
-    schema, count = client_schema(query.schema()), 0
+    schema = client_schema(query.schema())
     if len(set(schema.names)) < len(schema):
         raise InvalidArgument("two columns have the same name: rename one with AS")
     for field in schema if write is not _write_parquet else ():
@@ -37,44 +39,60 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
                 f"column {field.name!r} holds bytes, which only Parquet keeps: CAST a UUID to "
                 "TEXT, and use hex(COLUMN) for others"
             )
-
-    def groups() -> Iterator[pa.Table]:
-        nonlocal count
-        group_bytes = min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16)
-        for batches in grouped(query.batches(schema), group_bytes, lambda it: it.nbytes):
-            count += sum(map(len, batches))
-            yield pa.Table.from_batches(batches)
-
     with scope.volume(volume).open(path, "wb") as file:
-        write(file, schema, groups())
+        return write(scope, query, schema, file)
+
+
+def _write_parquet(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes]) -> int:
+    count, group_bytes = 0, min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16)
+
+    def weight(batch: pa.RecordBatch) -> int:
+        return int(max(batch.nbytes, len(batch) * group_bytes // _ROW_GROUP_ROWS))
+
+    with pq.ParquetWriter(file, schema, compression="zstd") as writer:
+        for batches in grouped(query.batches(schema), group_bytes, weight):
+            if rows := pa.Table.from_batches(batches):
+                writer.write_table(rows)
+                count += len(rows)
     return count
 
 
-def _write_parquet(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    with pq.ParquetWriter(file, schema, compression="zstd") as writer:
-        for rows in groups:
-            if rows.num_rows:
-                writer.write_table(rows)
+def _write_csv(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes]) -> int:
+    """Writes CSV with all text in quotes, so that a null differs from an empty string."""
+    file.write(f"{','.join(map(quoted, schema.names))}\n".encode())
+    cells = (_cell(f"#{at}", kind) for at, kind in enumerate(schema.types, 1))
+    count = 0
+    for lines in query.formatted("concat(" + ", ',', ".join(cells) + ", chr(10))"):
+        file.write(_joined(lines))
+        count += len(lines)
+    return count
 
 
-def _write_csv(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    """Writes CSV with every value in quotes, so that a null differs from an empty string."""
-
-    def line(values: tuple[object, ...]) -> bytes:
-        cells = (
-            "" if it is None else text_of(it, "").replace('"', '""').join('""') for it in values
-        )
-        return f"{','.join(cells)}\n".encode()
-
-    file.write(line(tuple(schema.names)))
-    for rows in groups:
-        file.write(b"".join(map(line, rows_of(rows))))
+def _cell(column: str, kind: pa.DataType) -> str:
+    if pa.types.is_floating(kind):  # DuckDB would write the sign of a NaN.
+        return f"CAST(if(isnan({column}), 'nan', {column}) AS TEXT)"
+    if not pa.types.is_string(kind) and not pa.types.is_nested(kind):
+        return f"CAST({column} AS TEXT)"
+    text = f"CAST({f'to_json({column})' if pa.types.is_nested(kind) else column} AS TEXT)"
+    return f"""'"' || replace({text}, '"', '""') || '"'"""
 
 
-def _write_json(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
-    for rows in groups:
-        objects = (dict(zip(schema.names, row, strict=True)) for row in rows_of(rows))
-        file.write("".join(f"{json.dumps(it, ensure_ascii=False)}\n" for it in objects).encode())
+def _write_json(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes]) -> int:
+    pairs = (f"{literal(name)}, #{at}" for at, name in enumerate(schema.names, 1))
+    count = 0
+    for lines in query.formatted(f"CAST(json_object({', '.join(pairs)}) AS TEXT) || chr(10)"):
+        text = _joined(lines)
+        if b"NaN" in text or b"Infinity" in text:  # JSON has no such numbers.
+            text = _NOT_FINITE.sub(lambda found: found[1] or _AS_STRING[found[0]], text)
+        file.write(text)
+        count += len(lines)
+    return count
+
+
+def _joined(lines: pa.Array) -> bytes:
+    return bytes(
+        pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "")[0].as_buffer()
+    )
 
 
 _WRITERS = {"parquet": _write_parquet, "csv": _write_csv, "jsonl": _write_json, "json": _write_json}

@@ -173,6 +173,11 @@ class Query:
         """Yields the rows. `schema` is the query's, or the one for clients."""
         return results.batches_of(self._relation, schema)
 
+    def formatted(self, expression: str) -> Iterator[pa.Array]:
+        """Yields the value of a text expression for each row. `#1` is the first column."""
+        relation = self._relation.project(expression)
+        return (it[0] for it in results.batches_of(relation, results.schema_of(relation)))
+
     def value(self) -> Any:
         """Returns the only value of a query, with times in microseconds."""
         column = pa.Table.from_batches(self.batches(schema := self.schema()), schema)[0]
