@@ -19,6 +19,7 @@ from tests.support.sql.serving import put_parquet, running_gateway
 
 DAY, LAST, FIRST = map(dt.datetime.fromisoformat, ("2026-01-02", "9999-12-31", "0001-01-01"))
 UTC_DAY = DAY.replace(tzinfo=dt.UTC)
+XY = pa.struct({"x": pa.int64(), "y": pa.int64()})
 
 
 def one(value, kind=None):
@@ -50,6 +51,9 @@ def test_types_widen_in_any_order(shards):
         (one(UTC_DAY, pa.timestamp("us", "Asia/Tokyo")), one(UTC_DAY, pa.timestamp("s", "UTC"))),
         (one(dt.time(1), pa.time32("ms")), one(dt.time(0, 0, 0, 1))),
         (one([1], pa.large_list(pa.int32())), one([0.5], pa.list_(pa.float64(), 1))),
+        (one([{"x": 1, "y": None}]), one([{"x": 2, "y": 1}], pa.large_list(XY))),
+        (one(np.float16(0.5)), one(0.1)),
+        (one(Decimal(10**30)), one(Decimal("0.5"), pa.decimal256(60, 1))),
         (one([]), one([{"x": "a"}], pa.large_list(pa.struct({"x": pa.large_string()})))),
         tuple(one([("k", 1)], pa.map_(pa.string(), it)) for it in (pa.int8(), pa.int64())),
     ):
@@ -73,7 +77,6 @@ def test_a_file_that_does_not_fit_is_named(shards, statistics):
         (one(0.5), one(Decimal("0.1"))),
         (one("1"), one(1)),
         (one([1]), one({"x": 1})),
-        (one([{"x": 1, "y": 1}]), one([{"x": 1}], pa.large_list(pa.struct({"x": pa.int64()})))),
     ):
         with pytest.raises(InvalidArgument, match=r"column 'a' .*/1\.parquet"):
             shards(*columns, write_statistics=statistics)
@@ -103,10 +106,31 @@ def test_sparks_timestamps_whose_stored_schema_says_nanoseconds(sql, volume):
 
 def test_intervals_do_not_lose_their_months(read, tmp_path):
     path = tmp_path / "a.parquet"
-    duckdb.sql("SELECT INTERVAL 2 DAY AS days, INTERVAL 1 MONTH AS months").to_parquet(str(path))
-    assert read(path.name, path.read_bytes(), "days") == [((0, 2, 0),)]
-    with pytest.raises(InvalidArgument, match="months"):
-        read(path.name, path.read_bytes())
+    duckdb.sql("SELECT INTERVAL 2 DAY AS a, [INTERVAL 1 MONTH] AS b").to_parquet(str(path))
+    assert read(path.name, path.read_bytes()) == [((0, 2, 0), [(1, 0, 0)])]
+
+
+def test_structs_gain_fields_within_maps_and_large_lists(shards):
+    short, full = pa.struct({"x": pa.int64()}), {"x": 1, "y": 2}
+    found = shards(one([full]), one([{"x": 3}], pa.large_list(short)))
+    assert found == [[full], [{"x": 3, "y": None}]]
+    maps = [one([("k", full)], pa.map_(pa.string(), it)) for it in (XY, short)]
+    assert shards(*maps) == [[("k", full)], [("k", {"x": 1, "y": None})]]
+    assert shards(one({"x": 1}), one({"y": 2})) == [{"x": 1, "y": None}, {"x": None, "y": 2}]
+
+
+@pytest.mark.parametrize("is_uniform", [True, False])
+def test_one_field_of_a_struct_is_read_alone(sql, volume, is_uniform):
+    random, size = np.random.default_rng(1), 0
+    for number in range(2):
+        fields = {"id": np.arange(100_000) % 7}
+        fields |= {f"f{it}": random.integers(2**62, size=100_000) for it in range(4)}
+        fields |= {} if is_uniform or number else {"more": random.random(100_000)}
+        column = pa.StructArray.from_arrays([*fields.values()], [*fields])
+        size += put_parquet(volume, f"{number}.parquet", {"s": column})
+    stats = SqlStats()
+    assert sql("SELECT sum(s.id) FROM 'holdfast://./*.parquet'", stats=stats) == [(599_990,)]
+    assert stats.scanned_bytes < 0.1 * size
 
 
 def test_wildcards_skip_what_is_not_data(sql, volume):

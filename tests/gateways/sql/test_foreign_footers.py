@@ -1,6 +1,7 @@
 """Parquet files whose writers got the footer wrong. Each is made by editing one from pyarrow."""
 
 import io
+from decimal import Decimal
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -65,3 +66,27 @@ def test_a_map_with_optional_keys_as_from_athena(read):
     with pytest.raises(pa.ArrowInvalid, match="must be annotated as required"):
         pq.read_schema(io.BytesIO(content))
     assert read("a.parquet", content, "m, m['b']") == [([("a", 1), ("b", 2)], 2)]
+
+
+@pytest.mark.parametrize(
+    ("low", "high", "kind", "written"),
+    [
+        ("a", "é", pa.string(), "'é'"),
+        (1, 2**31, pa.uint32(), "2147483648"),
+        (Decimal("0.01"), Decimal("2.00"), pa.decimal128(3, 2), "2.00"),
+    ],
+)
+def test_bounds_that_an_old_writer_compared_as_signed(sql, volume, low, high, kind, written):
+    """Fields 5 and 6 of the statistics become the deprecated 2 and 1, which swaps the bounds."""
+    rows = pa.table({"n": pa.array([low, high], kind)})
+    pq.write_table(rows, buffer := io.BytesIO())
+    found = pq.read_metadata(buffer).row_group(0).column(0).statistics
+    most, least = (
+        bytes([len(it)]) + it
+        for raw in (found.max_raw, found.min_raw)
+        for it in [raw if isinstance(raw, bytes) else raw.to_bytes(4, "little", signed=True)]
+    )
+    bounds = b"\x28" + most + b"\x18" + least + b"\x11\x11"
+    volume.put("a.parquet", edited(rows, (bounds, b"\x08\x04" + most + b"\x08\x02" + least)))
+    assert sql(f"SELECT n FROM 'holdfast://./a.parquet' WHERE n = {written}") == [(high,)]
+    assert sql(f"SELECT n FROM 'holdfast://./a.parquet' WHERE n < {written}") == [(low,)]

@@ -49,7 +49,7 @@ def test_the_catalog_of_files_shows_what_the_key_may_list(sql, volume, limited):
     entry = volume.put("pub/a", b"abc", metadata={"lang": "en"})
     volume.put("private/b", b"")
     found = sql(
-        "SELECT path, size, metadata['lang'], CAST(mtime AS BIGINT) FROM system.files "
+        "SELECT path, size, metadata['lang'], epoch_ns(mtime) FROM system.files "
         "WHERE volume = ? AND path LIKE 'pu%'",
         volume.name,
     )
@@ -67,8 +67,7 @@ def test_the_audit_log_shows_queries_and_can_be_queried(sql, library):
     sql("SELECT * FROM 'holdfast://sql-audited/a.csv'")
     found = sql(
         "SELECT DISTINCT category, path, protocol, address FROM system.audit WHERE path <> '' AND "
-        "volume = 'sql-audited' AND time > arrow_cast(now(), 'Timestamp(ms, \"UTC\")') - "
-        "INTERVAL '1 hour' ORDER BY 1"
+        "volume = 'sql-audited' AND time > now() - INTERVAL '1 hour' ORDER BY 1"
     )
     assert found == [
         ("read", "a.csv", "sql", "127.0.0.1"),

@@ -1,10 +1,15 @@
-"""Reads Parquet files whose columns may differ, as one table."""
+"""Reads Parquet files whose columns may differ, as one table.
+
+DuckDB reads the files. pyarrow does so only for a query that needs a column which DuckDB would
+misread or refuse, and it skips no row groups.
+"""
 
 from __future__ import annotations
 
 import base64
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -12,10 +17,10 @@ from pyarrow import types
 
 from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.engine.types import plain_type
-from holdfast_gateways.sql.sources.footers import footer_of
+from holdfast_gateways.sql.sources.footers import decoded_schema, footer_of, parquet_file
 from holdfast_gateways.sql.sources.hive import Partitions, Texts
 from holdfast_gateways.sql.sources.open_file import OpenFile
-from holdfast_gateways.sql.sources.parquet_scans import parquet_scan
+from holdfast_gateways.sql.sources.parquet_scans import misread_columns, parquet_scan
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import (
     BATCH_ROWS,
@@ -26,8 +31,10 @@ from holdfast_gateways.sql.sources.source import (
     Source,
     no_rows,
     once_for,
+    streamed,
 )
 
+_DIGITS_MAX, _PLACES_KEPT = 38, 18
 _UNITS = ("s", "ms", "us", "ns")
 _INTEGER_DIGITS = {8: 3, 16: 5, 32: 10, 64: 20}
 
@@ -43,86 +50,115 @@ def parquet_source(
         if not file.size:
             raise InvalidArgument(f"{file.url} is empty, so it is not a Parquet file")
     if share:
-        stored, added = map(_decoded, share.version.split())
+        stored, added = map(decoded_schema, share.version.split())
         partitions = Partitions(files, texts, added)
     else:
         stored = once_for(files, ("parquet", texts), lambda: _merged_schema(scope, files, texts))
         partitions = Partitions.inferred(files, texts, stored)
-    schema = pa.schema([*stored, *partitions.schema])
+    columns = pa.schema((it.name, _renamed(plain_type(it.type, _narrowed))) for it in stored)
+    schema = pa.schema([*columns, *partitions.schema])
+    unusual = once_for(files, [*map(str, stored)], lambda: _unusual(scope, files, stored))
+
+    def batches(bounds: Sequence[Bound], names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        wanted = [it for it in stored if it.name in names]
+        for file, values in partitions.within(bounds).items():
+            for count, arrays in _arrays_of(file, wanted):
+                added = {name: pa.repeat(value, count) for name, value in values.items()}
+                yield pa.record_batch(arrays | added)
 
     def rows(scan: Scan) -> str:
         if not (values := partitions.within(scan.bounds)):
             return no_rows(schema)
-        return parquet_scan(scope, [*values], stored, partitions.columns([*values]))
+        needed = stored.names if scan.columns is None else scan.columns
+        if len(unusual) == len(stored) or not unusual.isdisjoint(needed):
+            return streamed(scope, schema, scan, partial(batches, scan.bounds))
+        return parquet_scan(scope, [*values], columns, partitions.columns([*values]), unusual)
 
     def divided(bounds: Sequence[Bound]) -> Divisible:
         parts = (base64.b64encode(it.serialize()).decode() for it in (stored, partitions.schema))
         return " ".join(parts), {(it.path, it.etag): it.size for it in partitions.within(bounds)}
 
-    return Source(schema, rows, bool(partitions.schema), divided)
+    return Source(schema, rows, bool(partitions.schema or unusual), divided)
 
 
-def _decoded(text: str | bytes) -> pa.Schema:
-    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text)))
+def _narrowed(kind: pa.DataType) -> pa.DataType:
+    """Returns a decimal that DuckDB has. Reading a value that does not fit it is an error."""
+    if not types.is_decimal(kind):
+        return kind
+    places = min(kind.scale, max(_PLACES_KEPT, _DIGITS_MAX - kind.precision + kind.scale))
+    return pa.decimal128(min(kind.precision, _DIGITS_MAX), places)
+
+
+def _renamed(kind: pa.DataType) -> pa.DataType:
+    """Numbers the fields of structs whose names are empty, or differ from another only in case."""
+    if types.is_map(kind):
+        return pa.map_(_renamed(kind.key_type), _renamed(kind.item_type))
+    if not types.is_struct(kind):
+        return pa.list_(_renamed(kind.value_type)) if types.is_list(kind) else kind
+    taken, fields = {it.name.lower() for it in kind}, dict[str, pa.Field]()
+    for field in kind:
+        name, number = field.name, 0
+        while not name or name.lower() in fields or (number and name.lower() in taken):
+            name = f"{field.name}_{(number := number + 1)}"
+        fields[name.lower()] = pa.field(name, _renamed(field.type))
+    return pa.struct(fields.values())
+
+
+def _unusual(scope: Scope, files: Sequence[OpenFile], stored: pa.Schema) -> frozenset[str]:
+    """Returns the names of the columns that DuckDB would misread or refuse."""
+    footers = scope.in_threads(footer_of, files)
+    kinds = ((bytes(it.columns.serialize()), it.writer) for it in footers)
+    if len({it.lower() for it in stored.names if it}) < len(stored):
+        return frozenset(stored.names)
+    own = (it.name for it in stored if _renamed(it.type) != it.type or _differs(it.type))
+    examples = dict(zip(kinds, files, strict=True)).values()
+    return frozenset(own).union(*(misread_columns(scope, it, stored.names) for it in examples))
+
+
+def _differs(kind: pa.DataType) -> bool:
+    """Returns whether DuckDB sees a duration as an integer, a decimal as a float, or a variant."""
+    fields = {it.name: it.type for it in map(kind.field, range(kind.num_fields))}
+    if fields.get("metadata") == pa.binary() and fields.keys() & {"value", "typed_value"}:
+        return True
+    is_long = types.is_decimal(kind) and kind.precision > _DIGITS_MAX
+    return is_long or types.is_duration(kind) or any(map(_differs, fields.values()))
 
 
 @contextmanager
 def _opened(file: OpenFile) -> Iterator[pq.ParquetFile]:
     try:
-        # Read INT96 times as microseconds. Spark often writes the year 9999, which overflows
-        # nanoseconds.
-        metadata = footer_of(file).metadata()
-        yield pq.ParquetFile(file.stream(), metadata=metadata, coerce_int96_timestamp_unit="us")
+        yield parquet_file(file.stream(64 << 10))
     except (pa.ArrowException, OSError, UnicodeError) as error:
-        raise InvalidArgument(f"{file.url} is not a valid Parquet file: {error}") from None
+        raise InvalidArgument(f"cannot read {file.url}: {error}") from None
 
 
-def _schema_of(file: OpenFile) -> pa.Schema:
+def _arrays_of(file: OpenFile, wanted: list[pa.Field]) -> Iterator[tuple[int, dict[str, pa.Array]]]:
+    """Yields the number of rows and the `wanted` columns of each batch that pyarrow reads."""
+    kinds = {it.name: plain_type(it.type, _narrowed) for it in wanted}
     with _opened(file) as parquet:
-        fields = {field.name: field.type for field in parquet.schema_arrow}
-        if len(fields) < len(parquet.schema_arrow):
-            raise InvalidArgument(f"{file.url} has two columns with the same name")
-        written = (parquet.metadata.metadata or {}).get(b"ARROW:schema")
-        if written and any(column.physical_type == "INT96" for column in parquet.schema):
-            for field in _decoded(written):  # pyarrow leaves out the time zones of INT96.
-                if "tz=" in str(field.type) and "tz=" not in str(fields.get(field.name, "tz=")):
-                    fields[field.name] = plain_type(field.type, _in_microseconds)
-        for column in parquet.schema:
-            is_interval = column.converted_type == "INTERVAL" and column.path in fields
-            if is_interval and not _has_months(parquet, column.path):
-                fields[column.path] = pa.month_day_nano_interval()
-        return pa.schema(fields)
-
-
-def _has_months(parquet: pq.ParquetFile, name: str) -> bool:
-    """Returns whether an interval column has months, which DataFusion would silently drop."""
-    batches = parquet.iter_batches(BATCH_ROWS, columns=[name], use_threads=False)
-    return any(it and any(it[:4]) for batch in batches for it in batch[name].to_pylist())
-
-
-def _in_microseconds(kind: pa.DataType) -> pa.DataType:
-    return pa.timestamp("us", kind.tz) if pa.types.is_timestamp(kind) else kind
+        present = [name for name in parquet.schema_arrow.names if name in kinds]
+        for batch in parquet.iter_batches(BATCH_ROWS, columns=present, use_threads=False):
+            found = dict.fromkeys(kinds, pa.nulls(len(batch))) | {it: batch[it] for it in present}
+            yield (
+                len(batch),
+                {it: found[it].cast(to).view(_renamed(to)) for it, to in kinds.items()},
+            )
 
 
 def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.Schema:
-    examples: dict[bytes, pa.Schema] = {}  # Files with the same schema share one copy.
-
-    def shared_schema(file: OpenFile) -> pa.Schema:
-        schema = _schema_of(file)
-        return examples.setdefault(bytes(schema.serialize()), schema)
-
-    found = scope.in_threads(shared_schema, files)
+    found = [it.columns for it in scope.in_threads(footer_of, files)]
+    examples: dict[bytes, tuple[pa.Schema, OpenFile]] = {}
+    for schema, file in zip(found, files, strict=True):
+        examples.setdefault(bytes(schema.serialize()), (schema, file))
     wide: dict[str, pa.DataType] = {}
     widest: dict[str, OpenFile] = {}
-    unseen = {id(schema) for schema in found}
-    for schema, file in zip(found, files, strict=True):
-        if id(schema) not in unseen:
-            continue
-        unseen.remove(id(schema))
+    for schema, file in examples.values():
+        if len(set(schema.names)) < len(schema):
+            raise InvalidArgument(f"{file.url} has two columns with the same name")
         for field in schema:
             before = wide.get(field.name)
             try:
-                wide[field.name] = widened(before or pa.null(), plain_type(field.type))
+                wide[field.name] = widened(before or pa.null(), field.type)
             except (TypeError, pa.ArrowException):
                 raise InvalidArgument(
                     f"the column {field.name!r} is {field.type} in {file.url}, but {before} in "
@@ -144,22 +180,16 @@ def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.
 def _check_fit(file: OpenFile, schema: pa.Schema, wide: Mapping[str, pa.DataType]) -> None:
     """Raises if a file's values do not fit the merged types, where DuckDB might round them."""
     for field in schema:
-        if field.type == (kind := wide[field.name]):
-            continue
-        problem = "" if is_castable(field.type, kind) else "fields are missing"
-        if not problem and may_lose(plain_type(field.type), kind):
+        if may_lose(field.type, kind := wide[field.name]):
             with _opened(file) as parquet:
                 for values in _extremes_or_values(parquet, field.name):
                     try:
                         values.cast(kind)
                     except pa.ArrowInvalid as error:
-                        problem = str(error)
-                        break
-        if problem:
-            raise InvalidArgument(
-                f"the column {field.name!r} of {file.url} does not fit {kind}, which other files "
-                f"need: query it separately ({problem})"
-            )
+                        raise InvalidArgument(
+                            f"the column {field.name!r} of {file.url} does not fit {kind}, which "
+                            f"other files need: query it separately ({error})"
+                        ) from None
 
 
 def _extremes_or_values(parquet: pq.ParquetFile, name: str) -> Iterator[pa.Array]:
@@ -236,11 +266,3 @@ def may_lose(stored: pa.DataType, wide: pa.DataType) -> bool:
     if types.is_timestamp(stored) or types.is_duration(stored):
         return bool(stored.unit != wide.unit)
     return stored in (pa.int64(), pa.uint64()) and stored != wide and not types.is_decimal(wide)
-
-
-def is_castable(stored: pa.DataType, wide: pa.DataType, may_add: bool = True) -> bool:
-    """Whether DataFusion can cast. It adds missing fields only within structs and plain lists."""
-    if types.is_struct(stored) and stored.num_fields < wide.num_fields and not may_add:
-        return False
-    may_add &= types.is_struct(stored) or types.is_list(stored)
-    return all(is_castable(*pair, may_add) for pair in _pairs(stored, wide))
