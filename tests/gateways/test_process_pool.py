@@ -56,7 +56,6 @@ def test_a_worker_is_reused_only_by_its_tenant_and_one_call_at_a_time(pool_of):
     assert call(pool, "b") != first
     with pool.lease("a"):
         assert call(pool, "a") != first
-    assert call(pool, "c") != call(pool, "c", must_be_new=True)
 
 
 @pytest.mark.parametrize(

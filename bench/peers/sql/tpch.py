@@ -40,8 +40,8 @@ def generated(scale: float) -> Path:
         partial.mkdir(parents=True, exist_ok=True)
         for leftover in partial.iterdir():
             leftover.unlink()
-        program = Path(sys.executable).with_name("tpchgen-cli")
-        subprocess.run([program, "parquet", "-s", str(scale), "-o", partial], check=True)
+        program = Path(sys.executable).with_name("tpcgen-cli")
+        subprocess.run([program, "tpch", "parquet", "-s", str(scale), "-o", partial], check=True)
         partial.rename(folder)
     return folder
 

@@ -15,7 +15,7 @@ from holdfast.errors import InvalidArgument
 _MODULES_OF_EXTRA = {
     "": (),
     "streams": ("kio",),
-    "tables": ("datafusion", "pyarrow", "pyiceberg"),
+    "tables": ("duckdb", "pyarrow", "pyiceberg"),
     "vectors": ("lance", "pyarrow"),
 }
 

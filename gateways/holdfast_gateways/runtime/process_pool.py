@@ -126,9 +126,7 @@ class ProcessPool:
             worker.has_exited()
 
     @contextmanager
-    def lease(
-        self, tenant: str, check: Check | None = None, *, must_be_new: bool = False
-    ) -> Iterator[Worker]:
+    def lease(self, tenant: str, check: Check | None = None) -> Iterator[Worker]:
         """Lends one of the tenant's workers. Raises Closed after `stop`.
 
         A worker that is not shared is killed if the block raises, because its connection may then
@@ -137,7 +135,7 @@ class ProcessPool:
         with self._changed:
             if self._is_stopped:
                 raise Closed(_STOPPED)
-            used = None if must_be_new else self._used_by(tenant)
+            used = self._used_by(tenant)
             worker = used or Worker(tenant)
             worker.calls, worker.check = worker.calls + 1, check
             if not self._workers:

@@ -14,7 +14,6 @@ mod node_config;
 mod node_stats;
 mod operation;
 mod owners;
-mod query;
 mod raft;
 mod rdma;
 mod rdma_memory;
@@ -58,11 +57,6 @@ mod _native {
     use crate::node::{Node, flash_owner};
     #[pymodule_export]
     use crate::operation::{KeyStatus, Operation, OperationKind};
-    #[pymodule_export]
-    use crate::query::{
-        intercept_engine_files, parquet_footer_with_required_keys, repaired_parquet_footer,
-        sound_parquet_footer,
-    };
     #[pymodule_export]
     use crate::raft::RaftCore;
     #[pymodule_export]

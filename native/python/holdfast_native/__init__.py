@@ -69,15 +69,11 @@ from holdfast_native._native import (
     encode_rows,
     flash_owner,
     inspect_batch,
-    intercept_engine_files,
-    parquet_footer_with_required_keys,
     place_batches,
     rdma_devices,
     rdma_ports,
     rdma_subnets,
     read_record,
-    repaired_parquet_footer,
-    sound_parquet_footer,
 )
 
 __all__ = [
@@ -149,13 +145,9 @@ __all__ = [
     "encode_rows",
     "flash_owner",
     "inspect_batch",
-    "intercept_engine_files",
-    "parquet_footer_with_required_keys",
     "place_batches",
     "rdma_devices",
     "rdma_ports",
     "rdma_subnets",
     "read_record",
-    "repaired_parquet_footer",
-    "sound_parquet_footer",
 ]

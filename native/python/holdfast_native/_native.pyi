@@ -1014,37 +1014,6 @@ class KeyMap:
 
 # --------------------------------------------------------------------------- data node
 
-def repaired_parquet_footer(footer: bytes, data_end: int) -> bytes:
-    """Returns a Parquet footer with the right number of rows and places of column chunks.
-
-    `data_end` is where it starts in its file. Raises ValueError if it is malformed.
-    """
-
-def parquet_footer_with_required_keys(footer: bytes) -> bytes:
-    """Returns a Parquet footer in which the keys of maps are required. It gives only the types.
-
-    Raises ValueError if the footer is malformed.
-    """
-
-def sound_parquet_footer(footer: bytes, columns: Sequence[str]) -> bytes:
-    """Returns a Parquet footer with statistics only for those `columns` where they are sound.
-
-    Raises ValueError if the footer is malformed.
-    """
-
-def intercept_engine_files(
-    library: str,
-    directory: str,
-    read: Callable[[str, int, int], Iterable[memoryview]],
-    spill_bytes_max: int,
-) -> None:
-    """Takes over the files that a loaded library has below a directory. Call it before its use.
-
-    The bytes of `input/PATH` come from `read(PATH, start, end)`, which may return only their start.
-    Files below `spill/` are encrypted with a key of this process, and limited in their total size.
-    Raises OSError if the library's calls cannot be redirected.
-    """
-
 @final
 class EncryptionKey:
     """A master key or a data key for encryption at rest: 32 uniformly random bytes."""

@@ -1,1 +1,1 @@
-"""The worker process, which plans and runs statements on DataFusion."""
+"""The worker process, which plans and runs statements on DuckDB."""
