@@ -60,16 +60,17 @@ class Layout(NamedTuple):
             return []
         data = np.frombuffer(block, np.uint8)
         quotes = np.flatnonzero(data == _QUOTE)
-        is_border = np.isin(np.arange(256), [_QUOTE, _CR, _LF, ord(self.delimiter)])
+        borders = bytes([_QUOTE, _CR, _LF, ord(self.delimiter)])
         # The index -1 gives the block's last byte, which is a line feed.
-        outside = np.concatenate([quotes[::2] - 1, quotes[1::2] + 1])
-        if len(quotes) % 2 or not is_border[data[outside]].all():
+        outside = (data.take(quotes[::2] - 1), data.take(quotes[1::2] + 1))
+        if len(quotes) % 2 or any(it.tobytes().strip(borders) for it in outside):
             raise IrregularError
         is_end = data == _LF
         if _CR in block:
-            is_end[:-1] |= (data[:-1] == _CR) & ~is_end[1:]
+            returns = np.flatnonzero(data == _CR)
+            is_end[returns[data[returns + 1] != _LF]] = True
         ends = np.flatnonzero(is_end) + 1
-        last_lines = np.flatnonzero(np.searchsorted(quotes, ends) % 2 == 0)
+        last_lines = np.flatnonzero(np.searchsorted(quotes, ends) & 1 == 0)
         if len(last_lines) == len(ends):
             return []
         delimiters = np.searchsorted(np.flatnonzero(data == ord(self.delimiter)), ends)

@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.csv_blocks import Layout
-from holdfast_gateways.sql.sources.csv_headers import Column, value_among_names
+from holdfast_gateways.sql.sources.csv_headers import Column, suspect_name
 from holdfast_gateways.sql.sources.csv_types import Evidence, Kind, converted
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.source import BATCH_ROWS, remembered
@@ -78,7 +78,8 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
     for file, each in inferred.items():
         if differing := (set(each.names) - {""}) ^ columns.keys():
             raise InvalidArgument(
-                f"only one of {first.url} and {file.url} has the column {min(differing)!r}"
+                f"only one of {first.url} and {file.url} has the column {min(differing)!r}: "
+                "query them separately, or add ?header=false if they have no header"
             )
         for name, evidence in zip(each.names, each.evidence, strict=True):
             if name:
@@ -91,10 +92,11 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
         if not (found := inferred.get(file)):
             return
         numbers = [*map(found.names.index, wanted)]
+        parts: Iterator[list[pa.Array]]
         if layout := found.layout:
             parts = (layout.cells(block, numbers) for block in layout.blocks(file, options))
         else:
-            parts = (cells for cells in _Parser(file, options).columns(numbers))
+            parts = _Parser(file, options).columns(numbers)
         for cells in parts:
             pairs = zip(wanted, cells, strict=True)
             yield pa.record_batch({name: converted(it, kinds[name], options) for name, it in pairs})
@@ -108,9 +110,13 @@ def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, 
     is_mixed = len({each.delimiter for each in inferred.values()}) > 1
     for file, each in inferred.items():
         for name, evidence in zip(each.names, each.evidence, strict=True):
-            merged = columns.get(name)
-            if merged and evidence.doubt and (merged.doubt or (is_mixed and merged.kind.decimal)):
-                raise InvalidArgument(f"{file.url}: in column {name!r}, {evidence.doubt}")
+            if not name or not (evidence.has_values or evidence.marker):
+                continue
+            merged = columns[name]
+            # A column of markers alone is in doubt only because of the other files.
+            doubt = (evidence if evidence.has_values else merged).doubt
+            if doubt and (merged.doubt or (is_mixed and merged.kind.decimal)):
+                raise InvalidArgument(f"{file.url}: in column {name!r}, {doubt}")
 
 
 def _check_decimal_marks(inferred: Mapping[OpenFile, _Inferred], kinds: Mapping[str, Kind]) -> None:
@@ -227,7 +233,7 @@ class _Parser:
         if len(row) == width and row != self.header:
             return row
         problem = (
-            "the header is repeated"
+            "the header is repeated; if the first row is no header, add ?header=false to the URL"
             if len(row) == width
             else f"the row has {len(row)} fields separated by {self.delimiter!r}, and the first "
             f"row has {width}; if the file begins with a title, add ?skip=LINES to the URL"
@@ -273,6 +279,10 @@ def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:
         columns = _surveyed(parser, parser.columns(range(len(parser.header))), options)
     names = [it.name for it in columns]
 
+    def is_value(name: str) -> bool:
+        evidence = Evidence().after(pa.array([name]), parser.delimiter, options)
+        return evidence.is_typed or name == options.get("null")
+
     def question(value: str) -> InvalidArgument:
         problem = f"{value!r} could be a name or a value: add ?header=true or ?header=false"
         return malformed(file, parser.header_line, problem)
@@ -285,16 +295,14 @@ def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:
             names[0] = "column1"  # pandas and R write their index without a name.
         elif name and name in names[:number]:
             problem = f"two columns are named {name!r}: rename one, or add ?header=false&skip=1"
-        elif name and "header" not in options:
-            if Evidence().after(pa.array([name]), parser.delimiter, options).is_typed:
-                raise question(name)
+        elif name and "header" not in options and is_value(name):
+            raise question(name)
         if problem:
             raise malformed(file, parser.header_line, problem)
-    doubt = ""
-    if "header" not in options and (value := value_among_names(columns, False)) is not None:
-        if value_among_names(columns, is_shared=True) is not None:
-            raise question(value)
-        doubt = question(value).message
+    suspect = None if "header" in options else suspect_name(columns)
+    if suspect and not suspect[1]:
+        raise question(suspect[0])
+    doubt = question(suspect[0]).message if suspect else ""
     return _Inferred(names, [it.evidence for it in columns], parser.delimiter, layout, doubt)
 
 

@@ -9,13 +9,15 @@ from typing import NamedTuple
 from holdfast_gateways.sql.sources.csv_types import MARKERS, Evidence
 
 _NO_NAME = re.compile(r"[-+\d.,:/ ]*")
-_VALUE = re.compile(r"\S+@\S+\.\S+|\w+://\S+|[-+\d.,:/ ]+")
+_VALUE = re.compile(r"\S+@\S+\.|\w+://|\W?\d")
+_INDEXES = (["0"], ["0", "1"], ["1", "2"])
+"""How the column without a name begins, in which pandas and R number their rows."""
 _TRAITS = [*map(re.compile, (r"^[A-Z]", r"[a-z]", r"\d", r"\s", r"[@/]", r"_"))]
 _USUAL_NAME = re.compile(
-    r"[a-z]|(\w+[ _])?((user|file|first|last|sur)?name|id|key|value|code|type|kind|category|class"
-    r"|label|tag|title|text|description|comment|note|status|city|country|state|region|address"
-    r"|e-?mail|user|author|url|path|file|word|language|question|answer|prompt|response|input"
-    r"|output|source|target|product|item|group|role|date|col(umn)?|field)s?[ _]?\d?",
+    r"(\w+ ?)?name|\w+ (id|code|type)|(col|column|field)_?\d+|(\w+_)?(id|key|value|code|type|kind"
+    r"|category|class|label|tag|title|text|description|comment|note|status|city|country|state"
+    r"|region|address|e-?mail|user|author|url|path|file|word|language|question|answer|prompt"
+    r"|response|input|output|source|target|product|item|group|role|date)s?",
     re.IGNORECASE,
 )
 
@@ -25,37 +27,35 @@ class Column(NamedTuple):
 
     name: str
     evidence: Evidence
-    sample: Sequence[str]
+    sample: list[str]
     has_name: bool
     """Whether a cell equals `name`."""
 
 
-def value_among_names(columns: Sequence[Column], is_shared: bool) -> str | None:
-    """Returns a cell of the first row that seems to be a value, or None if the row is a header.
-
-    Args:
-        columns: The file's columns.
-        is_shared: Whether other files begin with the same names.
-    """
+def suspect_name(columns: Sequence[Column]) -> tuple[str, bool] | None:
+    """Returns None if the first row is a header. Otherwise it returns a cell that could be a
+    value, and whether only its looks suggest that."""
     typed = [it for it in columns if it.evidence.is_typed]
     if any(it.name not in MARKERS and not _NO_NAME.fullmatch(it.name) for it in typed):
         return None
-    filled = [it for it in columns if it.name and it.sample]
     for column in columns:
-        # pandas and R number their rows in a column without a name.
-        is_index = not column.name and [*column.sample[:2]] in (["0"], ["0", "1"], ["1", "2"])
-        if column.has_name or (column.evidence.is_typed and column.name):
-            return column.name
-        if column.evidence.is_typed and not is_index and not _has_usual_name(filled):
-            return column.name
-    if is_shared or _has_usual_name(filled):
+        if column.has_name or (column.name and column.evidence.is_typed):
+            return column.name, False
+    named = [it for it in columns if it.name]
+    if any(_USUAL_NAME.fullmatch(it.name) for it in named):
         return None
-    alike = [it.name for it in filled if _traits(it.name) in map(_traits, it.sample)]
-    return next((it for it in alike if len(alike) == len(filled) or _VALUE.fullmatch(it)), None)
+    if typed and typed[0].sample[:2] not in _INDEXES:
+        return "", True
+    if all(len(it.name) == 1 and it.name.islower() for it in named):
+        return None
+    alike = [it.name for it in named if _is_like_values(it)]
+    return next(((it, True) for it in alike if len(alike) == len(named) or _VALUE.match(it)), None)
 
 
-def _has_usual_name(columns: Sequence[Column]) -> bool:
-    return any(_USUAL_NAME.fullmatch(it.name) for it in columns)
+def _is_like_values(column: Column) -> bool:
+    if not column.sample:
+        return not (column.name.isidentifier() and column.name.islower())
+    return _traits(column.name) in map(_traits, column.sample)
 
 
 def _traits(text: str) -> list[bool]:

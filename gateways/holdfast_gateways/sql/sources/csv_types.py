@@ -39,7 +39,9 @@ def _number(decimal: str, thousands: str) -> Kind:
     whole = rf"0|[1-9]\d{{0,14}}|{grouped}{{1,2}}"
     digits = rf"{whole}|({whole}|{grouped}{{3,4}}|[1-9]\d+)?{fraction}"
     return Kind(
-        pa.float64(), rf"[-\x{{2212}}]?(({digits})([eE][+-]?\d{{1,3}})?|inf)|NaN|nan", decimal
+        pa.float64(),
+        rf"[-\x{{2212}}]?(({digits})([eE][+-]?\d{{1,3}})?|[iI]nf(inity)?)|NaN|nan",
+        decimal,
     )
 
 
@@ -54,13 +56,14 @@ _INTEGER = Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}")
 _LIST = r"^\d+(,(0|[1-9]\d*))?$"
 """Matches a number with a decimal comma that could also be a list of ids."""
 _NO_DIGITS = Digits()
+_SAMPLE_CELLS = 2048
 _NULLS = (
     *("NA", "na", "N/A", "n/a", "N.A.", "n.a.", "#N/A", "#NA", "<NA>", "NaT", "\\N"),
     *("NULL", "Null", "null", "(null)", "None", "none", "nil"),
 )
 """What stands for null in a column whose other cells have a type."""
-_SIGNS = ("-", "--", "\u2013", "\u2014", "?", ".", "..")
-"""What may stand for null there, but also for zero or for the value above."""
+_SIGNS = ("-", "--", "\u2013", "\u2014", "?", ".", "..", "missing", "unknown", "#DIV/0!", "#VALUE!")
+"""What may stand for null there, but may also mean something, such as zero."""
 MARKERS = (*_NULLS, *_SIGNS)
 _KINDS = (
     _INTEGER,
@@ -99,6 +102,8 @@ class Evidence:
         """Returns the evidence of the earlier cells and these."""
         if not self.kinds:
             return self
+        if 2 * len(cells[:_SAMPLE_CELLS].unique()) < min(len(cells), _SAMPLE_CELLS):
+            cells = cells.unique()
         values, marker = _trimmed(cells, options).drop_null(), ""
         if (kept := _nulled(values, MARKERS)).null_count:
             marker = _chosen(*values.filter(kept.is_null()).unique().to_pylist())
@@ -222,13 +227,18 @@ def _nulled(values: pa.Array, texts: Sequence[str]) -> pa.Array:
     return pc.if_else(is_null, None, values) if is_null.true_count else values
 
 
+def _written(values: pa.Array) -> bytes:
+    """Returns the bytes of all values, and possibly others."""
+    return bytes(values.buffers()[2] or b"")
+
+
 def _normalized(values: pa.Array, kind: Kind) -> pa.Array:
     if kind.iso:
         distinct = values.dictionary_encode()
         dates = pc.replace_substring_regex(distinct.dictionary, kind.pattern, kind.iso)
         return pc.replace_substring_regex(dates, r"-(\d)\b", r"-0\1").take(distinct.indices)
     if kind.decimal or kind == _INTEGER:
-        written = bytes(values.buffers()[2] or b"")
+        written = _written(values)
         marks = {".": "", ",": "."} if kind.decimal == "," else {",": ""}
         for old, new in (marks | {"\u2212": "-"} | dict.fromkeys(_SPACES, "")).items():
             if old.encode()[0] in written:
@@ -244,6 +254,6 @@ def converted(cells: pa.Array, kind: Kind, options: Mapping[str, str]) -> pa.Arr
             return cells
         return pc.if_else(pc.and_not(values.is_null(), pc.utf8_is_space(cells)), None, cells)
     values = _normalized(_nulled(values, _NULLS), kind)
-    if pa.types.is_decimal(kind.type):
+    if pa.types.is_decimal(kind.type) and b"e" in _written(values).lower():
         return pa.array([text and Decimal(text) for text in values.to_pylist()], kind.type)
     return values.cast(kind.type)

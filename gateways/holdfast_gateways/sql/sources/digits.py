@@ -47,11 +47,19 @@ class Digits(NamedTuple):
         for text in numbers:
             before, _, after = text.partition(".")
             is_plain = (after or before).isdigit()
-            if is_plain and (len(text) <= DOUBLE_DIGITS or repr(float(text)) == text):
+            if is_plain and (len(text) <= DOUBLE_DIGITS or found._allows(text, len(after))):
                 whole, scale = max(whole, len(before)), max(scale, len(after))
             else:
                 found = found.merged(cls._of_unusual(text))
         return found.merged(cls(whole, scale))
+
+    def _allows(self, text: str, scale: int) -> bool:
+        """Returns true only if a number without an exponent changes none of the flags."""
+        shortest = repr(double := float(text))
+        if shortest == text or self.is_double:
+            return shortest == text
+        is_long = len(shortest.partition("e")[0].strip("-0.")) > DOUBLE_DIGITS + 1
+        return (is_long or self.is_floating) and f"{double:.{scale}f}" == text
 
     @classmethod
     def of_array(cls, numbers: pa.Array) -> Digits:
