@@ -13,13 +13,14 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from statistics import median
 
 from rich.console import Console
 
+from bench.cpu import tree_cpu_seconds
 from bench.figure import Bound, Figure
 from bench.report import machine, print_table, update_json
 from holdfast_cli.background import UpProcess
@@ -49,7 +50,7 @@ def measure_commands(checkout: Path) -> dict[str, float]:
             with closing(UpProcess(Path(folder))) as up:
                 pid = up.pid()
             assert pid, "`up` has said that it runs"
-            found["up_cpu"] = own_s + _tree_cpu_s(pid)
+            found["up_cpu"] = own_s + tree_cpu_seconds(pid)
             run("volume", "create", "datasets")
             run("cp", str(ROOT / "LICENSE"), "holdfast://datasets/")
             found["ls_cpu"] = run("ls", "holdfast://datasets/")
@@ -71,20 +72,6 @@ def _command_cpu_s(checkout: Path, environment: Mapping[str, str], *arguments: s
     subprocess.check_output(command, env=environment, timeout=_COMMAND_S)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-
-
-def _tree_cpu_s(root: int) -> float:
-    """Returns the CPU time of a process and of its descendants, also those that have ended."""
-    stats = {}
-    for path in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError):
-            stats[int(path.parent.name)] = path.read_bytes().rpartition(b")")[2].split()
-
-    def ticks(pid: int) -> int:
-        children = (child for child, fields in stats.items() if int(fields[1]) == pid)
-        return sum(map(int, stats[pid][11:15])) + sum(map(ticks, children))
-
-    return ticks(root) / os.sysconf("SC_CLK_TCK")
 
 
 def _compare(

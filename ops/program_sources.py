@@ -176,6 +176,40 @@ class Wheel:
 
 
 @dataclass(frozen=True)
+class SourceArchive:
+    """One folder of a Python package's source archive, for files that its wheel lacks."""
+
+    package: str
+    version: str
+    part: str
+    """The folder's path within the archive's own top folder."""
+
+    def __str__(self) -> str:
+        return f"the source of {self.package} {self.version} from PyPI"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the folder."""
+        return self._folder() / self._path() if (self._folder() / "installed").exists() else None
+
+    def install(self) -> None:
+        """Downloads the archive, and unpacks the folder."""
+        pip = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--no-binary")
+        with tempfile.TemporaryDirectory() as place:
+            wanted = (self.package, f"{self.package}=={self.version}")
+            run((*pip, *wanted, "--dest", place), INSTALL_LIMIT_S)
+            self._folder().mkdir(exist_ok=True)
+            unpack = ("tar", "--extract", "--file", str(next(Path(place).iterdir())), self._path())
+            run(unpack, INSTALL_LIMIT_S, self._folder())
+        (self._folder() / "installed").touch()
+
+    def _path(self) -> str:
+        return f"{self.package}-{self.version}/{self.part}"
+
+    def _folder(self) -> Path:
+        return FOLDER.resolve() / f"{self.package}-{self.version}-source"
+
+
+@dataclass(frozen=True)
 class Extra:
     """An environment with this one's packages, and one of Holdfast's extras as users get it."""
 
@@ -335,6 +369,7 @@ Source = (
     | GoModules
     | Maven
     | Npm
+    | SourceArchive
     | UnpackedDebian
     | Wheel
 )

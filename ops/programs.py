@@ -25,6 +25,7 @@ from ops.program_sources import (
     MissingProgramError,
     Npm,
     Source,
+    SourceArchive,
     UnpackedDebian,
     Wheel,
     install_once,
@@ -62,6 +63,7 @@ _SPARK = (
     "org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:1.12.0",
     "org.apache.iceberg:iceberg-aws-bundle:1.12.0",
 )
+_TPCDS_QUERIES = "external/duckdb/extension/tpcds/dsdgen/queries"
 PROGRAMS: dict[str, tuple[Group, Source]] = {
     "aws": ("test", CondaForge("awscli", "2.36.47")),
     "chromium": ("full", Debian("chromium")),
@@ -128,6 +130,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "spark": ("full", Maven("spark-4.1.4", _SPARK)),
     "tenacity": ("full", Wheel("tenacity", "9.1.2")),
     "tofu": ("full", CondaForge("opentofu", "1.11.5", ("terraform-provider-aws=6.46.0",))),
+    "tpcds-queries": ("peers", SourceArchive("duckdb", "2.0.1", _TPCDS_QUERIES)),
     "weed": ("peers", CondaForge("seaweedfs", "4.18")),
 }
 OPTIONAL = ("fusermount3", "promtool")

@@ -18,7 +18,7 @@ from bench.peers.isolation import enter_private_namespaces
 from bench.peers.kv import comparison as kv
 from bench.peers.kv import restarts
 from bench.peers.ranks import fetched, models, prompts
-from bench.peers.sql import busy_table, recent_records, tpch
+from bench.peers.sql import busy_table, csv_file, recent_records, tpcds, tpch
 from bench.peers.streams import kafka, topic_table
 from bench.peers.vectors import million, puts
 from bench.peers.vectors import search as vectors
@@ -51,6 +51,8 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "kafka": kafka.measure,
     "topic-table": topic_table.measure,
     "sql": tpch.measure,
+    "sql-tpcds": tpcds.measure,
+    "sql-csv": csv_file.measure,
     "busy-table": busy_table.measure,
     "recent-records": recent_records.measure,
     "vectors": vectors.measure,

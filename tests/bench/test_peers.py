@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import pyarrow as pa
 import pytest
 
 from bench.figure import Bound, Figure
@@ -10,6 +11,7 @@ from bench.peers.kv.comparison import compare
 from bench.peers.kv.holdfast_store import HoldfastSameHost
 from bench.peers.kv.store import Buffer
 from bench.peers.kv.worker import Workload
+from bench.peers.sql.suites import check
 from bench.report import update_json
 
 
@@ -25,6 +27,14 @@ def test_a_partial_run_keeps_the_other_figures(tmp_path: Path) -> None:
     update_json(path, [Figure("b", "", [3], None, {})], {})
     figures = json.loads(path.read_text())["figures"]
     assert {name: figure["median"] for name, figure in figures.items()} == {"a": 1, "b": 3}
+
+
+def test_a_query_must_give_the_rows_of_duckdb() -> None:
+    expected = pa.table({"n": [1, 2], "x": [1 / 3, None]})
+    check(1, pa.table({"n": [1, 2], "x": [0.333333, None]}), expected)
+    for wrong in (expected[:1], expected[::-1], pa.table({"n": [1, 2], "x": [0.3333, None]})):
+        with pytest.raises(RuntimeError, match="query 1 gives"):
+            check(1, wrong, expected)
 
 
 @pytest.mark.process

@@ -1,1 +1,1 @@
-"""SQL through the gateway, beside DataFusion on local files."""
+"""SQL through the gateway, beside DuckDB and DataFusion on local files."""
