@@ -1,5 +1,10 @@
 """What a query may read and use."""
 
+import io
+import select
+import socket
+
+import duckdb
 import pytest
 from adbc_driver_flightsql import DatabaseOptions, dbapi
 
@@ -13,12 +18,15 @@ from holdfast.errors import (
     QuotaExceeded,
     Unauthenticated,
 )
+from holdfast_gateways.sql.engine.database import Database
+from holdfast_gateways.sql.engine.file_systems import Input
+from holdfast_gateways.sql.protocol import QueryLimits
 from tests.chaos.certificate import write_self_signed
 from tests.support.datanode.waiting import wait_for
 from tests.support.patience import PATIENT
 from tests.support.sql.serving import put_parquet, rows, running_gateway
 
-ENDLESS = "SELECT sum(value % 7) FROM range(1000000000000000)"
+ENDLESS = "SELECT sum(value % 7) FROM range(1000000000000000) r(value)"
 
 
 def test_no_statement_reaches_local_files_or_urls(sql, library, gateway, tmp_path):
@@ -31,7 +39,16 @@ def test_no_statement_reaches_local_files_or_urls(sql, library, gateway, tmp_pat
         f"SELECT * FROM '{url}/a.parquet'",
         f"COPY (SELECT 1) TO '{tmp_path}/out.csv'",
         f"CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '{local}'",
-        "SET datafusion.execution.batch_size = 1",
+        "SET enable_external_access = true",
+        f"ATTACH '{tmp_path}/own.db'",
+        "INSTALL httpfs",
+        "LOAD httpfs",
+        "PRAGMA enable_profiling",
+        f"EXPORT DATABASE '{tmp_path}'",
+        "SELECT * FROM 'input://1'",
+        "SELECT * FROM 'spill://files/duckdb_temp_storage_DEFAULT-0.tmp'",
+        f"PIVOT '{local}' ON a",
+        f"DESCRIBE '{local}'",
     ):
         with pytest.raises(PermissionDenied):
             sql(statement)
@@ -43,6 +60,16 @@ def test_no_statement_reaches_local_files_or_urls(sql, library, gateway, tmp_pat
         f"; CREATE EXTERNAL TABLE t STORED AS CSV LOCATION '{local}'",
         f"CREATE TABLE t AS COPY (SELECT 1) TO '{tmp_path}/out.csv'",
         f"CREATE TABLE t (a INT); COPY t TO '{tmp_path}/out.csv' OPTIONS ('a' 'b')",
+        *(f"SELECT * FROM {it}('{local}')" for it in ("read_text", "glob", "query_table")),
+        *(f"SELECT * FROM {it}()" for it in ("duckdb_temporary_files", "enable_logging")),
+        "SELECT * FROM read_blob('spill://files/*')",
+        f"SELECT (SELECT content FROM main.read_text('{local}'))",
+        f"SELECT * FROM query($$FROM '{local}'$$)",
+        f"SELECT json_serialize_plan($$FROM '{local}'$$)",
+        f"SELECT * FROM t FOR VERSION AS OF (SELECT size FROM read_text('{local}'))",
+        f"SELECT * FROM text_search('a', 'b', (SELECT content FROM read_text('{local}')))",
+        "CALL enable_logging()",
+        f'SELECT * FROM "{local.name}"',
         "SELECT 1 INTO t",
         "SELEC 1",
     ):
@@ -51,6 +78,34 @@ def test_no_statement_reaches_local_files_or_urls(sql, library, gateway, tmp_pat
         assert "Traceback" not in raised.value.message
     assert list(tmp_path.iterdir()) == [local]
     wait_for(lambda: list(library.audit.records(action="Copy", actor=f"tenant:{library.tenant}")))
+
+
+def test_the_engine_is_locked_without_the_checks_of_statements(tmp_path):
+    (local := tmp_path / "own.csv").write_text("a\nlocal\n")
+    database = Database(QueryLimits(spill_directory=str(tmp_path)))
+    earlier = database.inputs.add(Input("an earlier call's", 2, lambda: io.BytesIO(b"a\n")))
+    database.end_call()
+    with socket.create_server(("127.0.0.1", 0)) as server, database.connection as engine:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}"
+        for statement in (
+            f"FROM read_text('{local}')",
+            f"FROM glob('{tmp_path}/*')",
+            f"FROM read_text('spill://files/../../..{local}')",
+            f"FROM read_csv('input://../..{local}')",
+            f"FROM read_csv('{earlier}')",
+            f"FROM read_csv('{url}/a.csv')",
+            f"COPY (SELECT 1) TO '{tmp_path}/out.csv'",
+            f"ATTACH '{tmp_path}/own.db'",
+            f"INSTALL httpfs FROM '{url}'",
+            f"LOAD '{local}'",
+            "SET enable_external_access = true",
+            f"SET temp_directory = '{tmp_path}'",
+        ):
+            with pytest.raises(duckdb.Error):
+                engine.execute(statement).fetchall()
+        assert not select.select([server], [], [], 0)[0]
+    database.close()
+    assert list(tmp_path.iterdir()) == [local]
 
 
 def test_a_query_has_the_rights_of_its_key(sql, served, library, volume, limited):
@@ -85,8 +140,8 @@ def test_a_query_has_the_rights_of_its_key(sql, served, library, volume, limited
 def test_memory_is_limited_and_cancelling_frees_the_only_slot(served, library):
     with running_gateway(served, memory_bytes=400 << 20, queries_max=1, spill_bytes=0) as small:
         for statement in (
-            "SELECT value FROM range(1000000000) ORDER BY value % 1000",
-            "SELECT md5(repeat('x', 200000 + value)) FROM range(8000)",  # It is not counted.
+            "SELECT value FROM range(1000000000) r(value) ORDER BY value % 1000",
+            "SELECT md5(repeat('x', 200000 + value)) FROM range(8000) r(value)",  # It is not counted.
         ):
             with pytest.raises(QuotaExceeded, match="limit of 400 MiB"):
                 library.sql(statement, gateway=small.url)

@@ -6,7 +6,9 @@ A failure prints its seed. HOLDFAST_SEED=seed repeats a run.
 """
 
 import re
+import sqlite3
 from collections import Counter
+from contextlib import closing
 from random import Random
 
 import duckdb
@@ -21,6 +23,9 @@ from tests.support.sql.statements import Statements
 
 QUERIES, CHANGES, MERGES = 110, 8, 2
 WAY_ROUND = re.compile("CAST an operand to a wider type")
+SQLITE_COLUMNS = "id, k, g, m, s, flag"
+BEYOND_SQLITE = re.compile(r"ORDER BY|CAST|INTERSECT|concat|\|\||\d[.e]\d|\d{9}")
+"""SQLite reads these too, but has another order of nulls, other types or another precedence."""
 
 
 class Comparison:
@@ -28,7 +33,7 @@ class Comparison:
         self._library, self._volume = library, volume
         self.outcomes, self.faults = Counter(), []
 
-    def _ours(self, statement):
+    def ours(self, statement):
         text = for_engine(statement, HOLDFAST).replace("//./", f"//{self._volume.name}/")
         return self._library.sql(text, volume=self._volume.name)
 
@@ -38,13 +43,14 @@ class Comparison:
         with store_tables(random, self._volume) as duck:
             for _ in range(QUERIES):
                 self._compare(seed, duck, statements.query())
-            copy = "CREATE OR REPLACE TABLE w AS SELECT * FROM a"
-            self._ours(copy)
-            duck.execute(copy)
+            parts = random.choice(["g", "bucket(3, k)", "day(ts)", "truncate(1, s)", "month(day)"])
+            self.ours("DROP TABLE IF EXISTS w")
+            self.ours(f"CREATE TABLE w PARTITIONED BY ({parts}) AS SELECT * FROM a")
+            duck.execute("CREATE TABLE w AS SELECT * FROM a")
             for draw in [statements.change] * CHANGES + [statements.merge] * MERGES:
                 self._change(seed, duck, draw())
             addition = statements.added_column()
-            self._ours(addition)
+            self.ours(addition)
             duck.execute(addition)
             for draw in [statements.change, statements.merge] * 2:
                 self._change(seed, duck, draw())
@@ -69,12 +75,12 @@ class Comparison:
             self.outcomes["beyond DuckDB"] += 1
             return False
         try:
-            ours = self._ours(statement)
+            ours = self.ours(statement)
         except InvalidArgument as error:
             ours, fault = None, None if WAY_ROUND.search(str(error)) else f"fails: {error}"
         if ours is not None:
             pairs = [(ours, theirs)]
-            pairs += [(self._ours(check), duck.sql(check).to_arrow_table())] if check else []
+            pairs += [(self.ours(check), duck.sql(check).to_arrow_table())] if check else []
             for one, other in pairs:
                 if not same_rows(one, other, is_ordered=statement.startswith("/**/")):
                     fault = f"gives {one.to_pylist()[:30]}\n  and not {other.to_pylist()[:30]}"
@@ -95,6 +101,29 @@ def check_rounds(library, volume, seed, numbers):
 
 def test_half_a_minute_of_statements(gateway, library, volume):
     check_rounds(library, volume, 0, range(3))
+
+
+def test_a_sample_agrees_with_sqlite(gateway, library, volume):
+    """SQLite shares no code with DuckDB. It runs the statements on integers and texts."""
+    random, compared = Random(1), 0
+    statements, comparison = Statements(random), Comparison(library, volume)
+    with store_tables(random, volume) as duck, closing(sqlite3.connect(":memory:")) as lite:
+        lite.execute("PRAGMA case_sensitive_like = true")
+        for name in "abc":
+            lite.execute(f"CREATE TABLE {name} ({SQLITE_COLUMNS})")
+            stored = duck.sql(f"SELECT {SQLITE_COLUMNS} FROM {name}").fetchall()
+            lite.executemany(f"INSERT INTO {name} VALUES (?, ?, ?, ?, ?, ?)", stored)
+        for statement in (statements.query() for _ in range(4000)):
+            if compared == 120 or BEYOND_SQLITE.search(text := for_engine(statement, DUCKDB)):
+                continue
+            try:
+                expected = lite.execute(text).fetchall()
+            except sqlite3.OperationalError:
+                continue
+            found = comparison.ours(statement)
+            assert Counter(zip(*found.to_pydict().values(), strict=True)) == Counter(expected), text
+            compared += 1
+    assert compared == 120
 
 
 @pytest.mark.heavy

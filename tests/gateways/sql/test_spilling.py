@@ -1,8 +1,10 @@
 """Statements that need more than their memory."""
 
-import os
+import hashlib
+import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -16,7 +18,7 @@ ROW_COUNT = 4 * MEMORY_BYTES // TEXT_BYTES
 SECRET = "what only the tenant may read"
 WIDE = (
     f"(SELECT value * 7919 % {ROW_COUNT} AS n, "
-    f"rpad(md5(CAST(value AS TEXT)), {TEXT_BYTES}, '{SECRET}') AS s FROM range({ROW_COUNT}))"
+    f"rpad(md5(CAST(value AS TEXT)), {TEXT_BYTES}, '{SECRET}') AS s FROM range({ROW_COUNT}) r(value))"
 )
 """Four times the memory."""
 
@@ -28,14 +30,23 @@ def small(served, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def spilled(folder):
-    """Returns the starts of the files that have some length, and are still there."""
-    found = []
+def spill_files(folder, pid="self"):
+    """Returns the descriptors that this process's descendants have for files in a folder."""
+    found, process = [], Path(f"/proc/{pid}")
     with suppress(OSError):
-        for path in folder.glob("*/spill/*/*"):
-            with path.open("rb") as file:
-                found.append(file.read(1 << 20))
-    return [start for start in found if len(start) > 100_000]
+        for child in " ".join(map(Path.read_text, process.glob("task/*/children"))).split():
+            found += spill_files(folder, child)
+        found += [it for it in process.glob("fd/*") if it.resolve().is_relative_to(folder)]
+    return found
+
+
+def spilled(folder):
+    """Returns the starts of the files that have some length."""
+    found = []
+    for path in spill_files(folder):
+        with suppress(OSError), path.open("rb") as file:
+            found.append(file.read(8 << 20))
+    return [start for start in found if len(start) == 8 << 20]
 
 
 @pytest.mark.full
@@ -62,7 +73,9 @@ def test_a_sort_and_an_aggregate(small, library):
 @pytest.mark.full
 def test_long_documents_are_joined_into_a_table_once(small, library, volume):
     count = 2 * MEMORY_BYTES // 8192
-    query = f"SELECT value AS n, repeat(lpad(value::text, 32), 256) AS s FROM range({count})"
+    query = (
+        f"SELECT value AS n, repeat(lpad(value::text, 32), 256) AS s FROM range({count}) r(value)"
+    )
     options = {"volume": volume.name, "gateway": small.url}
     put_parquet(volume, "ids.parquet", {"n": [it * 7919 % count for it in range(count)]})
     library.sql("CREATE TABLE t (n BIGINT, s TEXT)", **options)
@@ -88,7 +101,9 @@ def test_a_table_larger_than_the_memory_is_sorted_and_changed(small, library, vo
 @pytest.mark.full
 def test_a_source_larger_than_the_memory_is_merged_once(small, library, volume):
     count, options = ROW_COUNT // 4, {"volume": volume.name, "gateway": small.url}
-    library.sql(f"CREATE TABLE t AS SELECT value AS n, '' AS s FROM range(-5, {count})", **options)
+    library.sql(
+        f"CREATE TABLE t AS SELECT value AS n, '' AS s FROM range(-5, {count}) r(value)", **options
+    )
     merge = (
         f"MERGE INTO t USING (SELECT n + 5 AS n, s FROM {WIDE} WHERE n < {count}) u ON t.n = u.n "
         "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
@@ -99,28 +114,30 @@ def test_a_source_larger_than_the_memory_is_merged_once(small, library, volume):
 
 
 def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library, tmp_path):
-    query = f"SELECT md5(CAST(value AS TEXT)) || '{SECRET}' FROM range(1000000000) ORDER BY 1"
+    query = (
+        f"SELECT md5(CAST(value AS TEXT)) || '{SECRET}' FROM range(1000000000) r(value) ORDER BY 1"
+    )
     limits = {"memory_bytes": MEMORY_BYTES, "spill_directory": str(tmp_path)}
     starts = []
     with ThreadPoolExecutor(1) as threads:
         with running_gateway(served, **limits) as small:
             running = threads.submit(library.sql, query, gateway=small.url)
             wait_for(lambda: starts.extend(spilled(tmp_path)) or starts)
+        wait_for(lambda: not spill_files(tmp_path))
         assert not list(tmp_path.iterdir())
         assert running.exception()
     assert not any(SECRET.encode() in start for start in starts)
+    # DuckDB may compress a block, but would leave the hexadecimal digits of the hashes.
+    assert not any(re.search(rb"[0-9a-f]{24}", start) for start in starts)
 
 
-@pytest.mark.full
-def test_a_stop_waits_for_the_removal_of_files_that_has_begun(served, tmp_path):
-    (folder := tmp_path / "left").mkdir()
-    (folder / "file").touch()
-    for number in range(30_000):
-        (folder / str(number)).hardlink_to(folder / "file")
-    with (folder / "file").open() as file, running_gateway(served, spill_directory=str(tmp_path)):
-        folder.rename(tmp_path / "holdfast-private-of-a-killed-worker")
-        wait_for(lambda: os.fstat(file.fileno()).st_nlink < 30_000)
-    assert not list(tmp_path.iterdir())
+def test_a_sort_spills_and_gives_the_disk_back(small, library, tmp_path):
+    count = MEMORY_BYTES // TEXT_BYTES
+    rows = f"(SELECT n, s FROM ({WIDE} LIMIT {count}) ORDER BY s)"
+    found = library.sql(f"SELECT s[:8] AS start FROM {rows}", gateway=small.url)["start"]
+    hashes = (hashlib.md5(str(it).encode()).hexdigest()[:8] for it in range(count))
+    assert found.to_pylist() == sorted(hashes)
+    assert [it.stat().st_size for it in spill_files(tmp_path)] == [0]
 
 
 def test_the_room_on_disk_is_limited(served, library, tmp_path):

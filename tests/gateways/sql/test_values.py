@@ -47,6 +47,12 @@ def test_other_numbers_stay_doubles(sql):
     assert repr(found) == repr([(1.5, 1 / 3, 100 / 3, 0.5, 1e300, Decimal("1.00"))])
 
 
+def test_a_table_that_is_created_from_fractions_rounds_no_later_value(sql):
+    sql("CREATE TABLE t AS SELECT 0.5 AS f, [0.5] AS many, 0.5::decimal(9, 2) * 1.5 AS d")
+    sql("INSERT INTO t VALUES (12.125, [12.125], 1)")
+    assert repr(sql("SELECT * FROM t WHERE f > 1")) == repr([(12.125, [12.125], Decimal("1.000"))])
+
+
 def test_divisions_and_long_factors_keep_their_places_beside_decimals(sql):
     sql("CREATE TABLE t (n INT, d DECIMAL(10, 2), f DOUBLE)")
     sql("INSERT INTO t VALUES (1, 1.25, 1.0 / 3)")
@@ -55,7 +61,7 @@ def test_divisions_and_long_factors_keep_their_places_beside_decimals(sql):
         "f": 1 / 3,
         "d * (1 / 30000.0)": 1.25 * (1 / 30000),
         "count(d) OVER () / 7.0": 2 / 7,
-        "d * 0.017453292519943295 * 0.017453292519943295 * 0.5": 1.25 * math.radians(1) ** 2 / 2,
+        "d * 0.017453292519943295e0 * 0.017453292519943295 * 0.5": 1.25 * math.radians(1) ** 2 / 2,
         "count(*) OVER (ORDER BY d RANGE BETWEEN 1.5 PRECEDING AND CURRENT ROW)": 2,
     }.items():
         assert sql(f"SELECT {expression} FROM t") == [(pytest.approx(expected, rel=1e-15),)] * 2
@@ -90,8 +96,9 @@ def test_distant_times(sql):
         assert sql(f"SELECT count(*) FROM t WHERE at {condition}") == [(1,)]
     far = dt.datetime(9999, 12, 31)
     assert sql("SELECT TRY_CAST('9999-12-31' AS TIMESTAMP), ?::timestamp", far) == [(far, far)]
-    sql("CREATE TABLE far AS SELECT CAST(3000000 AS DATE) AS day")
-    assert sql("SELECT CAST(day AS INT) FROM far WHERE day > '2026-01-01'") == [(3_000_000,)]
+    sql("CREATE TABLE far AS SELECT DATE '1970-01-01' + 3000000 AS day")
+    days = "SELECT day - DATE '1970-01-01' FROM far WHERE day > '2026-01-01'"
+    assert sql(days) == [(3_000_000,)]
 
 
 def test_uuids_compare_with_text(sql, volume):
@@ -161,36 +168,80 @@ def test_parameters_where_their_type_is_needed_first(sql):
         sql("SELECT nowhere + ?", 1)
 
 
-@pytest.mark.parametrize(
-    "query",
-    [
-        "SELECT * FROM t TABLESAMPLE SYSTEM (10)",
+def test_a_clause_that_would_be_ignored_is_refused(sql):
+    sql("CREATE TABLE t AS SELECT 1 AS n")
+    for query in [
         "SELECT * FROM (SELECT 1) AS s SAMPLE 0.5",
         "SELECT * FROM t FOR UPDATE",
         "SELECT * FROM t FOR JSON AUTO",
         "SELECT * FROM t PREWHERE n = 1",
-        "SELECT * FROM t PARTITION (p1)",
         "SELECT * FROM t WITH (NOLOCK)",
         "SELECT * FROM t SETTINGS max_threads = 1",
         "SELECT * FROM t FORMAT JSON",
         "SELECT * FROM t START WITH n = 1 CONNECT BY n = 2",
-        "SELECT * FROM range(3) WITH ORDINALITY",
+        "SELECT * FROM t AT (VERSION => 1)",
         "SELECT n FROM t GROUP BY n WITH ROLLUP",
-        "SELECT * ILIKE '%x%' FROM t",
-        "SELECT 1 EXCEPT ALL SELECT 1",
-        "SELECT 'ab' SIMILAR TO 'a%'",
         "SELECT abs(n) FILTER (WHERE false) FROM t",
         "SELECT sum(1)(n) FROM t",
-        "INSERT INTO t SELECT * FROM t TABLESAMPLE (1 ROWS)",
         "DELETE FROM t WHERE n IN (SELECT n FROM t PREWHERE n = 1)",
         "DELETE FROM t USING u",
+        "DELETE FROM t WHERE n = 1 RETURNING n",
+        "UPDATE t SET n = u.n FROM t AS u",
+        "INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING",
+        "INSERT INTO t SELECT 1, 2",
+        "WITH gone AS (DELETE FROM t RETURNING n) SELECT * FROM gone",
         "CREATE TABLE u (a INT) CLUSTER BY (a)",
         "ROLLBACK",
-    ],
-)
-def test_a_clause_that_would_be_ignored_is_refused(sql, query):
-    with pytest.raises(Unsupported, match=r"not supported|does not take"):
-        sql(query)
+    ]:
+        with pytest.raises(InvalidArgument):
+            sql(query)
+    assert sql("SELECT * FROM t") == [(1,)]
+
+
+def test_clauses_that_change_the_rows_are_heeded(sql):
+    sql("CREATE TABLE t AS SELECT range AS n, 1 AS x FROM range(10)")
+    assert sql("SELECT count(*) FROM t TABLESAMPLE (3 ROWS)") == [(3,)]
+    assert sql("INSERT INTO t SELECT * FROM t TABLESAMPLE (1 ROWS)") == [(1,)]
+    assert sql("SELECT * FROM range(5, 7) WITH ORDINALITY") == [(5, 1), (6, 2)]
+    assert sql("SELECT * ILIKE '%X%' FROM t LIMIT 1") == [(1,)]
+    assert sql("SELECT x FROM t EXCEPT ALL SELECT 1 FROM range(9)") == [(1,), (1,)]
+
+
+def test_what_could_mean_two_things_is_refused_with_both(sql):
+    for expression, parameters, advice in [
+        ("2 ^ 3", (), r"xor\(A, B\) or pow\(A, B\)"),
+        ("1 | 2 & 4", (), r"A \| \(B & C\) or \(A \| B\) & C"),
+        (r"'a%' LIKE 'a\%'", (), "ESCAPE"),
+        ("'a%' NOT ILIKE ? || '%'", ["a\\"], "ESCAPE"),
+        ("'ab' SIMILAR TO 'a%'", (), "LIKE, or ~"),
+        ("0x10", (), "X'1F' for bytes"),
+    ]:
+        with pytest.raises(Unsupported, match=advice):
+            sql(f"SELECT {expression}", *parameters)
+    settled = r"1 | (2 & 4), (1 | 2) & 4, 1 & 3 | 4, '^' || 'a', 'a%' LIKE 'a\%' ESCAPE '\'"
+    assert sql(f"SELECT {settled}") == [(1, 0, 5, "^a", True)]
+
+
+def test_bytes_and_text_are_converted_as_utf8(sql):
+    text = '"é\\x41"'
+    sql("CREATE TABLE t (raw BYTEA, words TEXT)")
+    sql("INSERT INTO t VALUES (?, ?)", text, text.encode())
+    sql("INSERT INTO t SELECT words, raw FROM t")
+    casts = "CAST(raw AS TEXT), (raw || raw)::varchar(7), [raw][1]::text, words::bytea"
+    assert sql(f"SELECT {casts} FROM t") == [(text, text, text, text.encode())] * 2
+    with pytest.raises(InvalidArgument, match="UTF"):
+        sql("SELECT CAST(? AS TEXT)", b"\xff")
+    assert sql("SELECT TRY_CAST(? AS TEXT)", b"\xff") == [(None,)]
+
+
+def test_each_value_of_an_insert_gets_its_column_s_type(sql):
+    sql("CREATE TABLE t (code TEXT, at TIMESTAMP)")
+    sql("INSERT INTO t VALUES ('007', DATE '2026-01-01'), (8, '2026-01-01 10:00'), (DEFAULT, NULL)")
+    assert sql("SELECT code, hour(at) FROM default.t ORDER BY at") == [
+        ("007", 0),
+        ("8", 10),
+        (None, None),
+    ]
 
 
 def test_such_words_can_still_be_names(sql):
@@ -224,33 +275,35 @@ def test_not_in_heeds_nulls(sql, volume):
         assert found == [*zip(expected)], condition
 
 
-def test_what_would_silently_miss_rows_is_refused(sql):
+def test_no_row_is_silently_missed(sql):
     sql("CREATE TABLE t (n BIGINT) PARTITIONED BY (truncate(10, n))")
     sql("INSERT INTO t VALUES (1), (-2)")
     with pytest.raises(InvalidArgument, match="too low"):
         sql("INSERT INTO t VALUES (?)", -(2**63) + 1)
     same = "FROM t u WHERE u.n = t.n"
-    for subquery in (f"SELECT count(*) {same} + 7", f"SELECT 1 {same} LIMIT 1 OFFSET 1"):
-        with pytest.raises(Unsupported, match="correlated EXISTS"):
-            sql(f"DELETE FROM t WHERE NOT EXISTS ({subquery})")
+    assert sql(f"DELETE FROM t WHERE NOT EXISTS (SELECT count(*) {same} + 7)") == [(0,)]
+    assert sql(f"DELETE FROM t WHERE EXISTS (SELECT 1 {same} LIMIT 1 OFFSET 1)") == [(0,)]
     assert sql(f"SELECT count(*) FROM t WHERE EXISTS (SELECT 1 {same})") == [(2,)]
 
 
 def test_equal_constants_on_either_side_do_not_contradict(sql):
-    assert sql("SELECT value FROM range(3) WHERE value = 1 AND 1 + 0 = value") == [(1,)]
-    assert sql("SELECT value FROM range(3) WHERE value = 1 AND 1 + 1 = value") == []
+    assert sql("SELECT value FROM range(3) r(value) WHERE value = 1 AND 1 + 0 = value") == [(1,)]
+    assert sql("SELECT value FROM range(3) r(value) WHERE value = 1 AND 1 + 1 = value") == []
 
 
 def test_a_sum_keeps_its_name_and_type_and_does_not_wrap(sql, library):
     query = "SELECT sum(value), sum(DISTINCT value % 2) FILTER (WHERE value > 0), sum(0.5) {}"
-    result = library.sql(query.format("FROM range(4)"))
+    result = library.sql(query.format("FROM range(4) r(value)"))
     assert result.schema.types == [pa.int64(), pa.int64(), pa.float64()]
-    assert result.column_names[0] == "sum(range().value)"
+    assert result.column_names[0] == 'sum("value")'
     assert list(result.to_pylist()[0].values()) == [6, 1, 2.0]
-    assert sql("SELECT sum(sum(value)) OVER () FROM range(4) GROUP BY value % 2") == [(6,), (6,)]
-    for rest in (")", " ORDER BY value)", "), sum(INTERVAL '1 day')"):
+    assert sql("SELECT sum(sum(value)) OVER () FROM range(4) r(value) GROUP BY value % 2") == [
+        (6,),
+        (6,),
+    ]
+    for rest in (")", " ORDER BY value)", "), count(*)"):
         with pytest.raises(InvalidArgument, match="out of range"):
-            sql(f"SELECT sum({2**62} + value{rest} FROM range(2)")
+            sql(f"SELECT sum({2**62} + value{rest} FROM range(2) r(value)")
 
 
 def test_other_engines_get_no_bounds_that_leave_out_values(sql, volume):

@@ -11,6 +11,7 @@ import duckdb
 import pyarrow as pa
 
 from holdfast_gateways.tables import Warehouse
+from tests.support.iceberg.small_files import delete_positions
 from tests.support.sql.dialects import SETTINGS
 from tests.support.sql.serving import put_parquet
 
@@ -54,10 +55,11 @@ def _rows(random, ids):
 def store_tables(random, volume):
     """Stores a table `a`, files `b` and a file `c`. Returns DuckDB with the same rows.
 
-    The first file of `a`, and each third one of `b`, lacks the column m.
+    The first file of `a`, and each third one of `b`, lacks the column m. Another engine has
+    deleted two rows of `a` by their positions.
     """
     parts = {
-        "a": [_rows(random, range(first, first + 8)) for first in (0, 8)],
+        "a": [_rows(random, ids) for ids in (range(5), range(5, 9), range(9, 18))],
         "b": [_rows(random, range(first, first + 4)) for first in range(2, 26, 4)],
         "c": [_rows(random, range(9, 0, -1))],
     }
@@ -75,6 +77,10 @@ def store_tables(random, volume):
         with table.update_schema() as update:
             update.union_by_name(rows.schema)
         table.append(rows)
+    newest = next(it.file for it in table.scan().plan_files() if it.file.record_count == 9)
+    gone = random.sample(range(9), 2)
+    delete_positions(table, [(newest.file_path, it) for it in sorted(gone)])
+    parts["a"][-1] = parts["a"][-1].take([it for it in range(9) if it not in gone])
     duck = duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1})
     for setting in (*SETTINGS, "SET enable_optimizer = false"):
         duck.execute(setting)

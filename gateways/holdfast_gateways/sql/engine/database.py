@@ -13,7 +13,7 @@ from holdfast_gateways.sql.engine.spill_files import SpillFiles
 from holdfast_gateways.sql.protocol import QueryLimits
 from holdfast_kvstore.runtime.lru import LruCache
 
-AS_TEXT, AS_BYTES = '"#text"', '"#bytes"'
+AS_TEXT, TRY_AS_TEXT, AS_BYTES = '"#text"', '"#text or null"', '"#bytes"'
 """Macros that convert between bytes and text as UTF-8. DuckDB's casts use backslash escapes."""
 _SETTINGS = {
     "autoinstall_known_extensions": False,
@@ -33,13 +33,17 @@ _PREAMBLE = rf"""
     SET GLOBAL enable_geoparquet_conversion = false;
     CREATE MACRO {AS_TEXT}(x) AS CASE WHEN typeof(x) = 'BLOB'
         THEN decode(TRY_CAST(x AS BLOB)) ELSE CAST(x AS TEXT) END;
+    CREATE MACRO "#valid"(x) AS
+        CASE WHEN decode(x, 'ignore') = decode(x, 'replace') THEN decode(x, 'ignore') END;
+    CREATE MACRO {TRY_AS_TEXT}(x) AS CASE WHEN typeof(x) = 'BLOB'
+        THEN "#valid"(TRY_CAST(x AS BLOB)) ELSE CAST(x AS TEXT) END;
     CREATE MACRO {AS_BYTES}(x) AS CASE WHEN typeof(x) IN ('VARCHAR', 'JSON')
         THEN encode(CAST(x AS TEXT)) ELSE CAST(x AS BLOB) END;
     CREATE MACRO "#pointer"(path) AS
         '/' || replace(replace(replace(path, '~', '~0'), '/', '~1'), '.', '/');
     CREATE MACRO json_get(document, path) AS CASE
-        WHEN NOT json_valid(TRY({AS_TEXT}(document))) THEN NULL
-        ELSE json_extract_string(TRY({AS_TEXT}(document)), CASE
+        WHEN NOT json_valid({TRY_AS_TEXT}(document)) THEN NULL
+        ELSE json_extract_string({TRY_AS_TEXT}(document), CASE
             WHEN regexp_matches(path, '^\$([.\[]|$)') THEN path
             WHEN regexp_matches(path, '\[\d+\]|^"|\."') THEN '$.' || path
             ELSE "#pointer"(path) END) END;
@@ -82,6 +86,11 @@ class Database:
         """Starts again after an internal error, upon which DuckDB refuses all statements."""
         self.connection.close()
         self.connection = self._connect()
+
+    def close(self) -> None:
+        self.connection.close()
+        if self.spill:
+            self.spill.close()
 
     def end_call(self) -> None:
         self.inputs.files.clear()

@@ -92,13 +92,22 @@ def _sql_leaf(kind: pa.DataType) -> str:
         raise Unsupported(f"SQL has no type for Arrow's {kind}") from None
 
 
-def arrow_type(kind: DuckDBPyType) -> pa.DataType:
-    """Returns the plain type in which a result holds the values of one of DuckDB's types."""
+def arrow_type(kind: DuckDBPyType, is_wide: bool = False) -> pa.DataType:
+    """Returns the plain type in which a result holds the values of one of DuckDB's types.
+
+    An integer of 128 bits becomes a decimal if `is_wide`, and else an integer of 64 bits.
+    """
+    if is_wide and kind.id in ("hugeint", "uhugeint"):
+        return pa.decimal128(38, 0)
     if kind.id in _RESULT_TYPES:
         return _RESULT_TYPES[kind.id]
     if kind.id not in ("list", "array", "map", "struct", "tuple"):
         return arrow_leaf(str(kind))
-    inner = [(name, arrow_type(it)) for name, it in kind.children if isinstance(it, DuckDBPyType)]
+    inner = [
+        (name, arrow_type(it, is_wide))
+        for name, it in kind.children
+        if isinstance(it, DuckDBPyType)
+    ]
     if kind.id in ("struct", "tuple"):
         return pa.struct([(name or f"c{at}", it) for at, (name, it) in enumerate(inner)])
     return pa.map_(inner[0][1], inner[1][1]) if kind.id == "map" else pa.list_(inner[0][1])

@@ -170,6 +170,8 @@ class TableReader:
         if task.delete_files or task.file.file_format != FileFormat.PARQUET:
             return file, None
         stored = {_id_of(it): it for it in footer_of(file).schema}
+        if len({it.name.lower() for it in stored.values()}) < len(stored):
+            return file, None
         spec = self._scan.table_metadata.specs()[task.file.spec_id]
         names = []
         for field, wanted in zip(self._schema.fields, self._with_ids, strict=True):

@@ -11,8 +11,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, takewhile
 from typing import NamedTuple
 
+import duckdb
+
 from holdfast.errors import InvalidArgument, Unsupported
-from holdfast_gateways.sql.engine.database import AS_BYTES, AS_TEXT
+from holdfast_gateways.sql.engine.database import AS_BYTES, AS_TEXT, TRY_AS_TEXT
 from holdfast_gateways.sql.engine.session import Node
 from holdfast_gateways.sql.syntax.refusals import check_node, check_tokens
 from holdfast_gateways.sql.syntax.tokens import Edits, Tokens, quoted, tokens_of
@@ -77,7 +79,7 @@ class ParsedQuery:
             message, tokens = tree["error_message"], self._tokens
             if at := min(bisect_right(self._ends, int(tree.get("position", 0))), len(tokens) - 1):
                 message += f", after {tokens.text(max(0, at - 6), at)[-60:]}"
-            if message.startswith("syntax error") and tokens.word(at).isalpha():
+            if message.startswith("syntax error") and _is_keyword(tokens.word(at)):
                 message += ": if that word is a name, write it in double quotes"
             raise InvalidArgument(message)
         if tree["error"] or len(tree["statements"]) != 1:
@@ -173,7 +175,8 @@ class ParsedQuery:
             start = min(start, *(tokens.partner.get(at, at) for at in range(start, end)))
         else:
             return
-        before, after = f" {macro}(", ") "
+        is_tried = macro == AS_TEXT and cast["try_cast"]
+        before, after = f" {TRY_AS_TEXT if is_tried else macro}(", ") "
         if macro == AS_TEXT and tokens.word(end + 2) == "(":
             before, after = f" left({before}", f"), {tokens.texts[end + 3]}) "
         elif tokens.words[start:end] == ["$"] or (macro, tokens.words[start:end]) == (
@@ -187,6 +190,10 @@ class ParsedQuery:
             + tokens.texts[start]
         )
         self._edits[end] = after + tokens.texts[end]
+
+
+def _is_keyword(word: str) -> bool:
+    return duckdb.tokenize(word) == [(0, duckdb.token_type.keyword)]
 
 
 def _pivot_values(tokens: Tokens) -> Iterator[tuple[int, str]]:

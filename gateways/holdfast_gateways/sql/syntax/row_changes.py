@@ -12,7 +12,14 @@ import pyarrow as pa
 from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.engine.types import sql_type
 from holdfast_gateways.sql.sources.iceberg import FILE, ROW
-from holdfast_gateways.sql.syntax.tokens import NAME, Edits, Tokens, quoted, tokens_of
+from holdfast_gateways.sql.syntax.tokens import (
+    NAME,
+    Edits,
+    Tokens,
+    distinct_names,
+    quoted,
+    tokens_of,
+)
 
 TARGET = "#target"
 """The name under which the query reads the changed table, with each row's `POSITION`."""
@@ -70,6 +77,7 @@ def changed_rows(kind: str, sql: str, alias: str, schema: pa.Schema) -> str:
     Its columns are the `POSITION` of the table's row, `ACTION`, and the row to store, if any.
     """
     tokens = tokens_of(sql)
+    schema = pa.schema(zip(distinct_names(schema.names), schema.types, strict=True))
     if kind == "merge":
         return _Merge(tokens, alias, schema).query()
     end = _first(tokens, range(len(tokens)), "WHERE")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import accumulate
+from itertools import accumulate, count
 
 from holdfast.errors import InvalidArgument
 
@@ -104,6 +104,18 @@ tokens_of = lru_cache(4)(Tokens)
 def quoted(name: str) -> str:
     """Returns a name as a SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
+
+
+def distinct_names(names: Sequence[str]) -> list[str]:
+    """Returns the names that columns have in SQL. DuckDB ignores case, so of two names that differ
+    only in it, the later gets a number. So does an empty name."""
+    taken, seen, found = {it.lower() for it in names}, {""}, []
+    for name in names:
+        numbered = (f"{name}_{it}" for it in count(1) if f"{name}_{it}".lower() not in taken)
+        found.append(next(numbered) if name.lower() in seen else name)
+        taken.add(found[-1].lower())
+        seen.add(name.lower())
+    return found
 
 
 def literal(text: str) -> str:

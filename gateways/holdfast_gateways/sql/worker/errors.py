@@ -44,6 +44,7 @@ _REPLACEMENTS = {
     ),
     r'(, )?"([^"]*\.)?#(file|row|no file)"': "",
     r" when casting from source column (c\d+|\"?#\d+\"?)": "",
+    r"Failure in decode: [\s\S]*": "the bytes are not UTF-8: use TRY_CAST, or hex(BYTES)",
     r"'//\(": "'/(",
     r'Values list (".*") does not have': r"Table \1 does not have",
     r"\s*\n\s*": " ",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 
 import pyarrow as pa
@@ -12,6 +13,7 @@ from holdfast_gateways.sql.syntax.tokens import PARAMETER, literal, tokens_of
 
 Constants = Mapping[int, str]
 """The SQL for the value of each parameter, by its number."""
+_DOUBLE = re.compile(r"^CAST\(('.*') AS DOUBLE\)$")
 
 
 def constants_of(session: Session, values: Sequence[pa.Scalar]) -> Constants:
@@ -48,4 +50,8 @@ def with_constants(sql: str, constants: Constants) -> str:
     numbers = {
         at: int(tokens.texts[at][1:]) for at, it in enumerate(tokens.words) if it == PARAMETER
     }
-    return tokens.edited({at: constants[it] for at, it in numbers.items() if it in constants})
+    edits = {at: constants[it] for at, it in numbers.items() if it in constants}
+    for at in edits.keys() & set(tokens.find(r"\$ (\) )?(AS|::) (DECIMAL|NUMERIC)")):
+        # As a double, 1.1 would become the decimal 1.100000000000000089.
+        edits[at] = _DOUBLE.sub(r"(\1)", edits[at])
+    return tokens.edited(edits)

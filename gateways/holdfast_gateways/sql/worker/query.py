@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import date
 from functools import cached_property
 from typing import Any
@@ -17,7 +18,7 @@ import pyarrow as pa
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.engine.session import Node
-from holdfast_gateways.sql.engine.types import sql_type
+from holdfast_gateways.sql.engine.types import plain_type, sql_type
 from holdfast_gateways.sql.sources import vectors
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, find_source
 from holdfast_gateways.sql.sources.scope import Scope
@@ -25,9 +26,9 @@ from holdfast_gateways.sql.sources.source import Divisible, Scan, Share, Source
 from holdfast_gateways.sql.syntax.references import ParsedQuery, Reference
 from holdfast_gateways.sql.syntax.row_changes import TARGET
 from holdfast_gateways.sql.syntax.statements import Statement
-from holdfast_gateways.sql.syntax.tokens import NAME, PARAMETER, quoted, tokens_of
+from holdfast_gateways.sql.syntax.tokens import NAME, PARAMETER, distinct_names, quoted, tokens_of
 from holdfast_gateways.sql.syntax.versions import MARK
-from holdfast_gateways.sql.worker import plans, results
+from holdfast_gateways.sql.worker import fractions, plans, results
 from holdfast_gateways.sql.worker.parameters import Constants, constants_of, with_constants
 
 _EXPLAIN = re.compile(r"\s*EXPLAIN(\s+ANALY[SZ]E)?\b", re.IGNORECASE)
@@ -113,31 +114,26 @@ class Query:
         return names
 
     def _column_names(self, source: Source) -> list[str]:
-        """Returns the SQL names of columns. DuckDB ignores case, so of two names that differ only
-        in it, the later gets a number. A statement may not use the name that it had."""
-        taken, seen, names = {it.lower() for it in source.schema.names}, set(), []
-        for name in source.schema.names:
-            numbered = (f"{name}_{number}" for number in range(1, 2 * len(taken) + 2))
-            if not name or name.lower() in seen:
-                new = next(it for it in numbered if it.lower() not in taken | seen)
-                tokens = tokens_of(self._statement.sql)
-                if name in map(tokens.name, tokens.find(NAME)):
-                    raise InvalidArgument(
-                        f"two columns differ only in case, which SQL ignores: write {quoted(new)} "
-                        f"for {quoted(name)}"
-                    )
-                name = new  # noqa: PLW2901
-            seen.add(name.lower())
-            names.append(quoted(name))
-        return names
+        """Returns the SQL names of columns. A statement may not use a name that has changed."""
+        names, tokens = distinct_names(source.schema.names), tokens_of(self._statement.sql)
+        for old, new in zip(source.schema.names, names, strict=True):
+            if old != new and old in map(tokens.name, tokens.find(NAME)):
+                raise InvalidArgument(
+                    f"two columns differ only in case, which SQL ignores: write {quoted(new)} "
+                    f"for {quoted(old)}"
+                )
+        return [*map(quoted, names)]
+
+    def _create_empty_tables(self, typed: Callable[[pa.DataType], pa.DataType]) -> list[str]:
+        def columns(source: Source, names: list[str]) -> str:
+            types = (sql_type(typed(it)) for it in source.schema.types)
+            return f"({', '.join(map(' '.join, zip(names, types, strict=True)))})"
+
+        return self._define(columns, "TABLE")
 
     @cached_property
     def _empty_tables(self) -> list[str]:
-        def columns(source: Source, names: list[str]) -> str:
-            pairs = zip(names, map(sql_type, source.schema.types), strict=True)
-            return f"({', '.join(map(' '.join, pairs))})"
-
-        return self._define(columns, "TABLE")
+        return self._create_empty_tables(lambda it: it)
 
     def _on_empty_tables(self) -> str:
         return self._parsed.with_tables(map(plans.whole, self._empty_tables))
@@ -167,7 +163,23 @@ class Query:
 
     def schema(self) -> pa.Schema:
         """Returns the columns of a query that is about to run."""
-        return results.schema_of(self._relation)
+        return self._with_doubles(self._schema_of(self._relation), {})
+
+    def _schema_of(self, relation: duckdb.DuckDBPyRelation) -> pa.Schema:
+        return results.schema_of(relation, self._statement.sql)
+
+    def _with_doubles(self, result: pa.Schema, nulls: Constants) -> pa.Schema:
+        is_exact = any(
+            fractions.as_double(it.type) != plain_type(it.type) for it in self._values or ()
+        )
+        if is_exact or not fractions.may_have_literals(self._statement.sql, result):
+            return result
+        tables = map(quoted, self._create_empty_tables(fractions.as_double))
+        sql = fractions.with_only_literals(with_constants(self._parsed.with_tables(tables), nulls))
+        with suppress(duckdb.BinderException, duckdb.ParserException):
+            if not self._parsed.has_pivot:
+                return fractions.with_doubles(result, self._schema_of(self._session.relation(sql)))
+        return result
 
     def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
         """Yields the rows. `schema` is the query's, or the one for clients."""
@@ -196,7 +208,7 @@ class Query:
             at: f"CAST(NULL AS {sql_type(it)})" if it else "NULL" for at, it in enumerate(types, 1)
         }
         sql = with_constants(self._on_empty_tables(), nulls)
-        return results.schema_of(self._session.relation(sql))
+        return self._with_doubles(self._schema_of(self._session.relation(sql)), nulls)
 
     @cached_property
     def parameter_types(self) -> list[pa.DataType | None]:

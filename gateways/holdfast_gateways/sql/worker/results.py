@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from decimal import Decimal
 
 import duckdb
 import pyarrow as pa
 
-from holdfast_gateways.sql.engine.database import AS_BYTES, AS_TEXT
+from holdfast_gateways.sql.engine.database import AS_BYTES, AS_TEXT, TRY_AS_TEXT
 from holdfast_gateways.sql.engine.types import arrow_type, conformed, sql_type
 from holdfast_gateways.sql.sources.source import BATCH_ROWS
+from holdfast_gateways.sql.syntax.tokens import tokens_of
 
 _AS_WRITTEN = {
-    re.escape(AS_TEXT): "",
-    re.escape(AS_BYTES): "",
+    "|".join((AS_TEXT, TRY_AS_TEXT, AS_BYTES)): "",
     " // ": " / ",
     r"count_star\(\)": "count(*)",
     r"""\(?getvariable\('#\d+'\)\)?\.p(\d+)""": r"$\1",
@@ -34,15 +35,22 @@ def as_written(text: str) -> str:
     return text
 
 
-def schema_of(relation: duckdb.DuckDBPyRelation) -> pa.Schema:
+def schema_of(relation: duckdb.DuckDBPyRelation, sql: str) -> pa.Schema:
     """Returns the columns of a result, in plain types."""
     names = (as_written(it) if "(" in it else it for it in relation.columns)
-    return pa.schema(zip(names, map(arrow_type, relation.types), strict=True))
+    is_wide = any(map(_is_wide, tokens_of(sql).texts))
+    return pa.schema(zip(names, (arrow_type(it, is_wide) for it in relation.types), strict=True))
+
+
+def _is_wide(token: str) -> bool:
+    """Returns whether a token asks for integers of 128 bits, by their type or by its value."""
+    is_large = token.isdecimal() and Decimal(token) >= 2**63
+    return is_large or token.upper() in ("HUGEINT", "UHUGEINT", "INT128")
 
 
 def batches_of(relation: duckdb.DuckDBPyRelation, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-    """Runs a query whose columns are those of `schema_of`, and yields its rows in `schema`."""
-    wanted = [sql_type(arrow_type(it), uuid="BLOB") for it in relation.types]
+    """Runs a query, and yields its rows in the types of `schema`."""
+    wanted = [sql_type(it, uuid="BLOB") for it in schema.types]
     if wanted != [*map(str, relation.types)]:
         casts = (f"CAST(#{at} AS {kind}) AS c{at}" for at, kind in enumerate(wanted, 1))
         relation = relation.project(", ".join(casts))
