@@ -53,6 +53,10 @@ _ACTION_WAIT_S = 30.0
 _RECHECK_S = 3.0
 _VALID_S = 60.0
 _TOKENS_MAX = 256
+_IN_TRANSACTION = ".in-transaction"
+"""Ends the bearer token of a connection that is in a transaction. ADBC's driver sends no id of a
+transaction with a bulk ingest, or with a statement that it prepared earlier. But it does adopt the
+token of any response."""
 
 
 class SqlGateway(RpcGateway):
@@ -110,9 +114,18 @@ class SqlGateway(RpcGateway):
             body = next(_single(bodies))
             if len(body) <= _SMALL_ACTION_BYTES:
                 held.close()
-            # Closing a prepared statement does nothing: all its state is in the client's handle.
-            if parsed(pb.Action, body).type != "ClosePreparedStatement":
-                yield from self._replies("DoAction", call, iter([body]))
+            match parsed(pb.Action, body).type:
+                case "BeginTransaction":
+                    _issue_token(call, _IN_TRANSACTION)
+                    begun = pb.CommandPreparedStatementQuery(prepared_statement_handle=b"read only")
+                    result = flight.pack("ActionBeginTransactionResult", begun)
+                    yield pb.Result(body=result).SerializeToString()
+                case "EndTransaction":  # A transaction has no changes to commit or to undo.
+                    _issue_token(call)
+                case "ClosePreparedStatement":  # All its state is in the client's handle.
+                    pass
+                case _:
+                    yield from self._replies("DoAction", call, iter([body]))
 
     def _replies(self, method: str, call: Call, bodies: Iterator[bytes]) -> Iterator[bytes]:
         context, token = call.context, self.upstream.token
@@ -127,6 +140,7 @@ class SqlGateway(RpcGateway):
             token() if token else "",
             "grpc-java" in headers.get("user-agent", ""),
             flight.NO_SCHEMA_HEADER not in headers,
+            headers.get(AUTHORIZATION, "").endswith(_IN_TRANSACTION),
         )
         try:
             replies = self._runner.run(job, bodies, context.is_active)
@@ -166,15 +180,19 @@ def _single(bodies: Iterator[bytes]) -> Iterator[bytes]:
 
 def _handshake(call: Call, bodies: Iterator[bytes]) -> Iterator[Message]:
     """Exchanges a user name and password for a bearer token, which is the key itself."""
-    call.context.send_initial_metadata(((AUTHORIZATION, f"Bearer {call.key}"),))
+    _issue_token(call)
     yield pb.Empty()
+
+
+def _issue_token(call: Call, suffix: str = "") -> None:
+    call.context.send_initial_metadata(((AUTHORIZATION, f"Bearer {call.key}{suffix}"),))
 
 
 def _key_of(header: object) -> str | None:
     """Returns the key in a Bearer or Basic header. Basic has an id and secret, or a whole key."""
     scheme, _, encoded = str(header).partition(" ")
     if scheme.lower() != "basic":
-        return bearer_token(header)
+        return bearer_token(str(header).removesuffix(_IN_TRANSACTION))
     try:
         user, _, password = base64.b64decode(f"{encoded}==").decode().partition(":")
     except ValueError:

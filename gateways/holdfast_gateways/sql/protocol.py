@@ -47,6 +47,8 @@ class Job:
     is_java: bool
     """Whether the caller uses gRPC for Java, as the JDBC driver does."""
     wants_schema: bool
+    in_transaction: bool = False
+    """Whether the caller's connection has begun a transaction, in which it may only read."""
     is_probed: bool = False
     """Whether an earlier worker has run the start-up checks of the libraries successfully."""
 

@@ -22,7 +22,7 @@ _SQL_INFO: dict[int, str | bool | int] = {
     3: False,  # Whether the server is read-only.
     4: True,  # Whether it takes SQL.
     5: False,  # Whether it takes Substrait plans.
-    8: 0,  # The support for transactions: none.
+    8: 1,  # Transactions can be begun. Otherwise, ADBC would silently ignore a rollback.
     9: False,  # Whether CancelFlightInfo is supported.
     10: True,  # Whether bulk ingest is supported.
     11: False,  # Whether bulk ingest is supported in transactions.

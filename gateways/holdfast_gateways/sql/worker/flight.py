@@ -41,7 +41,8 @@ from holdfast_proto import flight_pb2 as pb
 _SIGNATURE_BYTES = 32
 _BYTES_MAX = 3 << 20
 Request = dict[str, Any]
-"""The content of a ticket or handle: "sql", "volume", "namespace" and "parameters"."""
+"""The content of a ticket or handle: "sql", "volume", "namespace" and "parameters", and
+"transaction" if the statement was sent in one."""
 _WITH_TEXT = (
     "CommandStatementQuery",
     "CommandStatementUpdate",
@@ -144,7 +145,10 @@ class FlightCall:
         job, command = self._scope.job, pb.CommandBoundStatement.FromString(body)
         self._unrecorded = command.query
         values = base64.b64encode(command.parameters).decode()
-        defaults = {"volume": job.volume, "namespace": job.namespace}
+        defaults: Request = {"volume": job.volume, "namespace": job.namespace}
+        # A marked token tells more than a handle can, which may outlast its transaction.
+        if pb.CommandStatementQuery.FromString(body).transaction_id and not job.in_transaction:
+            defaults["transaction"] = True
         return {"sql": command.query, **defaults, "parameters": values}
 
     def _adopt(self, request: Request) -> Request:
@@ -165,6 +169,7 @@ class FlightCall:
         """Returns the number of rows, and the metadata that tells how to undo the change."""
         if (statement := parse(request["sql"])).kind == "query":
             raise InvalidArgument("the statement is a query, and was sent as an update")
+        self._require_autocommit("transaction" in request)
         self._record("Update", request["sql"])
         rows = decode_parameters(request["parameters"])
         count, previous = run_change(self._scope, statement, rows)
@@ -176,6 +181,13 @@ class FlightCall:
             flight.PREVIOUS_SNAPSHOT_KEY: str(previous),
             flight.UNDO_KEY: f"RESTORE TABLE {name} TO VERSION AS OF {previous}",
         }
+
+    def _require_autocommit(self, names_transaction: bool) -> None:
+        if names_transaction or self._scope.job.in_transaction:
+            raise Unsupported(
+                "a transaction can only read, because a rollback could not undo a change. Nothing "
+                "was changed: connect with autocommit=True, so that each statement commits itself"
+            )
 
     def _endpoint(self, content: Request, *locations: str) -> pb.FlightEndpoint:
         ticket = seal(self._key, "ticket", content, self._scope.limits.ticket_life_s)
@@ -305,8 +317,9 @@ class FlightCall:
         self, command: pb.CommandStatementIngest, schema: pa.Schema, batches: Iterator[Any]
     ) -> int:
         options = command.table_definition_options
-        if command.temporary or command.transaction_id:
-            raise Unsupported("bulk ingest supports neither temporary tables nor transactions")
+        self._require_autocommit(bool(command.transaction_id))
+        if command.temporary:
+            raise Unsupported("bulk ingest does not support temporary tables")
         if not len(schema):
             raise InvalidArgument("the data to ingest has no columns")
         written = Name(command.catalog or DEFAULT, command.schema or DEFAULT, command.table)
