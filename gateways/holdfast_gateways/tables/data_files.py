@@ -15,8 +15,11 @@ from pyiceberg.transforms import IdentityTransform, TruncateTransform
 from pyiceberg.types import DoubleType, FloatType, StructType
 
 from holdfast.errors import InvalidArgument
+from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.corrections import write_files
 
+_GROUP_ROWS, _GROUP_BYTES = 1 << 17, 16 << 20
+"""The default limits of a row group, before compression. A point lookup reads a whole group."""
 _BOUND_BYTES_MAX = 4096
 """The longest value with which Arrow still writes the bounds of a row group."""
 _TEXTS = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
@@ -36,7 +39,7 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
     stored = sanitize_column_names(schema)
     columns = [rows[field.name] for field in schema.fields]
     unbounded = set(_without_sound_bounds(schema.as_struct(), columns))
-    own: dict[str, str] = {}
+    own = {properties.GROUP_ROWS: str(_group_rows(metadata, rows))}
     for field in metadata.spec().fields:
         is_float = schema.find_type(field.source_id) in (FloatType(), DoubleType())
         if is_float and field.source_id in unbounded and field.transform == IdentityTransform():
@@ -56,8 +59,19 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
         f"{TableProperties.METRICS_MODE_COLUMN_CONF_PREFIX}.{stored.find_column_name(it)}": "counts"
         for it in unbounded
     }
-    metadata = metadata.model_copy(update={"properties": metadata.properties | own})
-    return write_files(metadata, rows, io)
+    own = metadata.properties | own
+    own.pop(properties.GROUP_BYTES, None)  # pyiceberg would warn that it ignores this one.
+    return write_files(metadata.model_copy(update={"properties": own}), rows, io)
+
+
+def _group_rows(metadata: TableMetadata, rows: pa.Table) -> int:
+    """Returns the number of rows in a row group. A table's own limit replaces both defaults."""
+    has_own = metadata.properties.keys() & {properties.GROUP_ROWS, properties.GROUP_BYTES}
+    count = properties.number(
+        metadata, properties.GROUP_ROWS, len(rows) if has_own else _GROUP_ROWS
+    )
+    size = properties.number(metadata, properties.GROUP_BYTES, 2**63 if has_own else _GROUP_BYTES)
+    return int(max(1, min(count, size * len(rows) // max(1, rows.nbytes))))
 
 
 def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:

@@ -16,6 +16,8 @@ from holdfast_gateways.tables.file_io import VolumeFileIO
 GC_ENABLED = "gc.enabled"
 METADATA_CODEC = "write.metadata.compression-codec"
 TARGET_FILE_BYTES = "write.target-file-size-bytes"
+GROUP_ROWS = "write.parquet.row-group-limit"
+GROUP_BYTES = "write.parquet.row-group-size-bytes"
 SNAPSHOT_AGE_MS = "history.expire.max-snapshot-age-ms"
 SNAPSHOTS_KEPT = "history.expire.min-snapshots-to-keep"
 REF_AGE_MS = "history.expire.max-ref-age-ms"
@@ -53,7 +55,9 @@ _FORMS = {
     **dict.fromkeys([GC_ENABLED, MAINTENANCE_ENABLED, MERGE_ENABLED], _BOOLEAN),
     "write.metadata.delete-after-commit.enabled": _BOOLEAN,
     **dict.fromkeys([SNAPSHOT_AGE_MS, SNAPSHOTS_KEPT, REF_AGE_MS, ORPHAN_AGE_MS], _NUMBER),
-    **dict.fromkeys([TARGET_FILE_BYTES, MERGE_COUNT, SNAPSHOTS_MAX], _NUMBER),
+    **dict.fromkeys(
+        [TARGET_FILE_BYTES, GROUP_ROWS, GROUP_BYTES, MERGE_COUNT, SNAPSHOTS_MAX], _NUMBER
+    ),
     **{
         f"commit.retry.{name}": _NUMBER
         for name in ("num-retries", "min-wait-ms", "max-wait-ms", "total-timeout-ms")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import uuid
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -77,7 +76,6 @@ class SnapshotWriter:
             "snapshot-id": self._snapshot_id,
             "parent-snapshot-id": parent.snapshot_id if parent else None,
             "sequence-number": sequence_number,
-            "timestamp-ms": max(time.time_ns() // 10**6, parent.timestamp_ms if parent else 0),
             "manifest-list": "",
             "summary": {**summary.additional_properties, "operation": operation.value},
             "schema-id": self._metadata.current_schema_id,

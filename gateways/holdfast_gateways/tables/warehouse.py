@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import time
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
@@ -36,6 +37,7 @@ from holdfast.errors import (
 from holdfast_gateways.tables import ownership
 from holdfast_gateways.tables import properties as settings
 from holdfast_gateways.tables.commit_reports import report_commit
+from holdfast_gateways.tables.commit_times import CLOCK_ERROR_MS_MAX, stamped
 from holdfast_gateways.tables.corrections import iceberg_schema, version_of
 from holdfast_gateways.tables.entries import (
     Pointer,
@@ -237,7 +239,7 @@ class Warehouse(Namespaces):
             obsolete = set()
         try:
             metadata = Relocation(old.io, old.directory, directory).run(old.metadata)
-            new = self._store(target, None, metadata, old.io)
+            new = self._store(target, None, metadata, old)
             self.volume.delete(pointer_of(source), if_match=old.etag)
         except _NOT_APPLIED as error:
             with suppress(HoldfastError):
@@ -331,18 +333,17 @@ class Warehouse(Namespaces):
         name: Identifier,
         base: TableState | None,
         new: TableMetadata,
-        io: VolumeFileIO | None = None,
+        moved: TableState | None = None,
     ) -> TableState:
-        """Writes a metadata file, and then swaps the pointer, which is the commit."""
-        io = base.io if base else io or VolumeFileIO(self.volume)
+        """Writes a metadata file, and then swaps the pointer, which is the commit. A table without
+        a `base` is new, or is a copy of `moved`."""
+        before = base or moved
+        io = before.io if before else VolumeFileIO(self.volume)
         directory = io.path_of(new.location.rstrip("/"))
         new = supported(new).model_copy(update={"location": io.location_of(directory)})
         number = version_of(base.metadata_location) + 1 if base else 0
         folder = settings.folder_of(new, io, "metadata")
-        is_compressed = new.properties.get(settings.METADATA_CODEC, "").lower() == "gzip"
-        path = f"{folder}/{number:05}-{uuid.uuid4()}{'.gz' * is_compressed}.metadata.json"
-        content, new = encoded(new, base.metadata if base else None)
-        self.volume.put(path, gzip.compress(content, 1) if is_compressed else content)
+        path, new = self._put_metadata(f"{folder}/{number:05}", new, before and before.metadata)
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins).encode()
         etag = base.etag if base else None
         try:
@@ -355,6 +356,26 @@ class Warehouse(Namespaces):
             raise
         report_commit((self.volume.name, *name))
         return TableState(new, io.location_of(path), io, entry.etag)
+
+    def _put_metadata(
+        self, prefix: str, new: TableMetadata, old: TableMetadata | None
+    ) -> tuple[str, TableMetadata]:
+        """Writes a metadata file with the time of the commit. Returns its path and its content."""
+        is_compressed = new.properties.get(settings.METADATA_CODEC, "").lower() == "gzip"
+
+        def put(now_ms: int) -> tuple[str, TableMetadata, int]:
+            path = f"{prefix}-{uuid.uuid4()}{'.gz' * is_compressed}.metadata.json"
+            content, stored = encoded(stamped(new, old, now_ms, host_ms), old)
+            entry = self.volume.put(path, gzip.compress(content, 1) if is_compressed else content)
+            return path, stored, entry.ctime_ns // 10**6
+
+        host_ms = time.time_ns() // 10**6
+        path, stored, cluster_ms = put(host_ms)
+        if abs(cluster_ms - host_ms) > CLOCK_ERROR_MS_MAX:
+            with suppress(HoldfastError):
+                self.volume.delete(path)
+            path, stored, _ = put(cluster_ms)
+        return path, stored
 
     def _delete_unlogged(self, name: Identifier, base: TableState, new: TableState) -> None:
         """Deletes the metadata files that have dropped out of the metadata log, if a table property

@@ -90,7 +90,7 @@ class Rebase:
                 if inverses and snapshot is first:
                     parent = {"parent_snapshot_id": inverses[-1].snapshot_id}
                     snapshot = snapshot.model_copy(update=parent)
-                updates.append(u.AddSnapshotUpdate(snapshot=self._moved(snapshot, shift, inverses)))
+                updates.append(u.AddSnapshotUpdate(snapshot=self._moved(snapshot, shift)))
             elif _new_head(update) == known.snapshot_id:  # The writer means to leave `main` as is.
                 updates.append(update.model_copy(update={"snapshot_id": head.snapshot_id}))
             else:
@@ -132,7 +132,7 @@ class Rebase:
         facts |= dict.fromkeys([_INVERSE_OF, _SOURCE], str(compaction.snapshot_id))
         return writer.snapshot(parent, number, manifests, Operation.REPLACE, facts)
 
-    def _moved(self, snapshot: Snapshot, shift: int, inverses: list[Snapshot]) -> Snapshot:
+    def _moved(self, snapshot: Snapshot, shift: int) -> Snapshot:
         """Shifts the sequence numbers of a snapshot and its new files to follow the inverses."""
         manifests = manifests_of(snapshot, self._base.io)
         added_ids = {it.snapshot_id for it in self._added}
@@ -144,11 +144,8 @@ class Rebase:
             if manifest.min_sequence_number == manifest.sequence_number:
                 manifest.min_sequence_number += shift
             manifest.sequence_number += shift
-        changes = {
-            "sequence_number": (snapshot.sequence_number or 0) + shift,
-            "timestamp_ms": max(it.timestamp_ms for it in (snapshot, *inverses)),
-        }
-        moved = snapshot.model_copy(update=changes)
+        number = (snapshot.sequence_number or 0) + shift
+        moved = snapshot.model_copy(update={"sequence_number": number})
         if self._base.metadata.format_version == 1:  # Format 1 has no sequence numbers.
             return moved
         return self._writer().with_manifests(moved, manifests)

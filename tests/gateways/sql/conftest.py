@@ -4,6 +4,7 @@ import itertools
 from contextlib import ExitStack
 
 import pytest
+from adbc_driver_flightsql import DatabaseOptions, dbapi
 
 import holdfast
 from tests.support.patience import PATIENT
@@ -34,6 +35,16 @@ def sql(gateway, library, volume):
         return rows(client.sql(statement, parameters, volume=volume.name, **options))
 
     return run
+
+
+@pytest.fixture
+def adbc(gateway, library, volume):
+    """Returns a cursor of ADBC's driver, with autocommit."""
+    key = library.keys.create(volumes=[volume.name])
+    header = f"{DatabaseOptions.RPC_CALL_HEADER_PREFIX.value}holdfast-volume"
+    options = {"username": key.id, "password": key.secret, header: volume.name}
+    with dbapi.connect(gateway.url, options, autocommit=True) as db, db.cursor() as cursor:
+        yield cursor
 
 
 @pytest.fixture

@@ -72,7 +72,7 @@ def test_a_running_and_a_waiting_ingest(served, gateway, library, volume):
 
 
 def test_a_result_that_is_not_read(served, gateway, library, volume):
-    query = pb.CommandStatementQuery(query="SELECT value FROM range(1000000000)")
+    query = pb.CommandStatementQuery(query="SELECT range FROM range(1000000000)")
     descriptor = pb.FlightDescriptor(cmd=flight.pack("CommandStatementQuery", query))
     with connection(gateway, served.key, volume.name) as start:
         info = pb.FlightInfo.FromString(next(start("GetFlightInfo", descriptor)))

@@ -14,7 +14,7 @@ def table_of(volume):
 
 
 def test_old_rows_have_nulls_through_changes_and_compaction(sql, volume):
-    sql("CREATE TABLE t AS SELECT value AS id FROM range(2)")
+    sql("CREATE TABLE t AS SELECT range AS id FROM range(2)")
     first = table_of(volume).current_snapshot().snapshot_id
     for number in (2, 4, 6):
         sql("INSERT INTO t VALUES (?), (?)", number, number + 1)
@@ -35,7 +35,7 @@ def test_old_rows_have_nulls_through_changes_and_compaction(sql, volume):
 
 
 def test_the_forms_and_types(sql, volume):
-    sql("CREATE TABLE t AS SELECT 1 AS id")
+    sql("CREATE TABLE t AS SELECT CAST(1 AS BIGINT) AS id")
     sql("ALTER TABLE t ADD price DECIMAL(9, 2)")
     sql('ALTER TABLE t ADD COLUMNS (u UUID, "a.B" TIMESTAMPTZ, point STRUCT<x INT, y INT>)')
     sql("ALTER TABLE t ADD COLUMNS IF NOT EXISTS (id TEXT, tags TEXT[])")
@@ -68,8 +68,7 @@ def test_other_changes_of_columns_are_refused(sql, volume, limited):
         "ADD COLUMN": "too early",
         "ADD PARTITION FIELD id": "not supported",
         "ADD PRIMARY KEY (id)": "not supported",
-        "DROP COLUMN id": "at DROP, where ADD COLUMN",
-        "RENAME COLUMN id TO n": "pyiceberg or Spark",
+        "RENAME TO n": "at RENAME, where ADD, .* pyiceberg or Spark",
     }.items():
         with pytest.raises((InvalidArgument, Unsupported), match=reason):
             sql(f"ALTER TABLE t {change}")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
-from adbc_driver_flightsql import DatabaseOptions, dbapi
+from adbc_driver_flightsql import dbapi
 from playwright.sync_api import expect
 from pyarrow import flight
 
@@ -23,15 +23,6 @@ from tests.support.client.command_runner import runner
 from tests.support.gateways.console_browser import chromium, console_page, log_in
 from tests.support.gateways.console_user import User
 from tests.support.sql.serving import put_parquet, running_gateway
-
-
-@pytest.fixture
-def adbc(gateway, library, volume):
-    key = library.keys.create(volumes=[volume.name])
-    header = f"{DatabaseOptions.RPC_CALL_HEADER_PREFIX.value}holdfast-volume"
-    options = {"username": key.id, "password": key.secret, header: volume.name}
-    with dbapi.connect(gateway.url, options, autocommit=True) as db, db.cursor() as cursor:
-        yield cursor
 
 
 def test_adbc_ingests_binds_and_browses(adbc, volume):
@@ -165,7 +156,7 @@ def test_tickets_are_bound_to_key_time_and_versions(served, library, gateway, sq
 def test_the_command_prints_three_formats(served, gateway, tmp_path):
     run = runner(served, tmp_path / "context.toml")
     text = "[red]a,\x1b[0m"
-    statement = ("sql", "SELECT ? AS b, 1.5 AS a, NULL AS c, DATE '2026-01-02' AS d", "-p", text)
+    statement = ("sql", "SELECT ? AS b, 1.5e0 AS a, NULL AS c, DATE '2026-01-02' AS d", "-p", text)
     done = run(*statement)
     assert done.output.splitlines()[:2] == ["b\ta\tc\td", "[red]a,\\x1b[0m\t1.5\tNULL\t2026-01-02"]
     assert "0 B scanned" in done.output
@@ -182,7 +173,7 @@ def test_no_text_is_a_formula_in_the_format_for_spreadsheets(served, gateway, tm
     safe = ["'=1+1", "'+49", "'-x", "'@a", "' =1", "\t'=1", "a;'=1", "a\n'=1", "a=1", "Zoë"]
     values = ", ".join(f"('{text}')" for text in texts)
     numbers = "-1 AS i, CAST(-1.5 AS DOUBLE) AS f, CAST(-2 AS DECIMAL(3, 1)) AS d"
-    statement = f'SELECT column1 AS "=a", {numbers} FROM (VALUES {values})'
+    statement = f'SELECT col0 AS "=a", {numbers} FROM (VALUES {values})'
     for name, header, cells in (("csv", "=a", texts), ("spreadsheet", "'=a", safe)):
         output = run("sql", statement, "--format", name).stdout
         assert output.startswith("\ufeff") == (name == "spreadsheet")
@@ -224,11 +215,11 @@ def test_the_console_page(served, gateway, volume):
     with chromium() as browser, console_page(browser, url) as page:
         log_in(page, served.key)
         page.get_by_role("link", name="Query").click()
-        page.get_by_label("Statement").fill(f"SELECT value AS n, '{markup}' AS s FROM range(300)")
+        page.get_by_label("Statement").fill(f"SELECT range AS n, '{markup}' AS s FROM range(300)")
         page.keyboard.press("Control+Enter")
         expect(page.get_by_text("The first 200 of 300 rows")).to_be_visible()
         expect(page.get_by_role("cell", name=markup).first).to_be_visible()
-        page.get_by_label("Statement").fill("SELECT -value AS n, '=1+1' AS s FROM range(300)")
+        page.get_by_label("Statement").fill("SELECT -range AS n, '=1+1' AS s FROM range(300)")
         page.get_by_role("button", name="Run").click()
         expect(page.get_by_role("cell", name="=1+1").first).to_be_visible()
         with page.expect_download() as started:
@@ -244,9 +235,9 @@ def test_the_console_turns_only_so_many_values_into_text(served, gateway):
     query = partial(User(served, served.key), "POST query")
     nested = "SELECT map(['a'], [[{'b': 1}]]) AS m FROM range(3)"
     assert query(statement=nested)["spreadsheet"].count("\n") == 4
-    flags = query(statement="SELECT value > 0 FROM range(2000000)")
+    flags = query(statement="SELECT range > 0 FROM range(2000000)")
     assert (flags["row_count"], len(flags["rows"]), flags["spreadsheet"]) == (2_000_000, 200, None)
-    cell = "SELECT array_agg(value > 0) FROM range(2000000)"
+    cell = "SELECT array_agg(range > 0) FROM range(2000000)"
     assert "select fewer" in query(400, statement=cell)["message"]
 
 

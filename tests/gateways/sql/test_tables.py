@@ -43,7 +43,7 @@ def test_create_insert_replace_and_drop(sql, volume):
     assert sql("CREATE TABLE IF NOT EXISTS db.t AS SELECT 1 AS a") == [(0,)]
     sql("CREATE OR REPLACE TABLE db.t AS SELECT CAST(id AS TEXT) AS id FROM db.t WHERE id > 2")
     assert sql("SELECT * FROM db.t") == [("3",)]
-    assert sql("DESCRIBE db.t") == [("id", "Utf8", "YES")]
+    assert sql("DESCRIBE db.t") == [("id", "VARCHAR", "YES")]
     assert (volume.name, "db", "t", "TABLE") in sql("SHOW TABLES")
     sql("DROP TABLE db.t PURGE")
     sql("DROP TABLE IF EXISTS db.t")
@@ -56,7 +56,7 @@ def test_create_insert_replace_and_drop(sql, volume):
 
 def test_a_statement_that_fails_midway_changes_nothing(sql, volume):
     sql("CREATE TABLE t AS SELECT 1 AS n")
-    failing = "SELECT 1 / (50000 - value) AS n FROM range(60000)"
+    failing = "SELECT 1 / (50000 - range) AS n FROM range(60000)"
     for start in ("INSERT INTO t", "CREATE OR REPLACE TABLE t AS", "CREATE TABLE u AS"):
         with pytest.raises(InvalidArgument, match="Divide by zero"):
             sql(f"{start} {failing}")
@@ -74,7 +74,7 @@ def test_concurrent_inserts_all_land(sql):
 def test_manifests_prune_files_without_changing_results(sql, warehouse):
     table = warehouse.create_table("default.t", pa.schema([("part", "string"), ("n", "int64")]))
     table.update_spec().add_identity("part").commit()
-    sql("INSERT INTO t SELECT 'p' || (value / 10), value FROM range(40)")
+    sql("INSERT INTO t SELECT 'p' || (range / 10), range FROM range(40)")
     assert sql("SELECT count(*) FROM t WHERE n = 5 OR part = 'p1'") == [(11,)]
     assert sql("SELECT count(*) FROM t a, t b WHERE a.n < 2 AND b.n > 36") == [(6,)]
     assert sql("SELECT (SELECT max(n) FROM t), count(*) FROM t WHERE n < 2") == [(39, 2)]
@@ -128,7 +128,7 @@ def add_file(table, content, location, monkeypatch, **statistics):
 
 
 def test_row_level_deletes_are_applied_or_refused(sql, warehouse, monkeypatch):
-    sql("CREATE TABLE t AS SELECT value AS n FROM range(4)")
+    sql("CREATE TABLE t AS SELECT range AS n FROM range(4)")
     table = warehouse.load_table("default.t")
     (task,) = table.scan().plan_files()
     deletes = {"file_path": [task.file.file_path] * 2, "pos": [0, 2]}

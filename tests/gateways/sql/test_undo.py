@@ -24,7 +24,7 @@ def paths_of(table):
 
 
 def test_one_statement_undoes_each_change_and_each_undo(sql, load):
-    sql("CREATE TABLE t PARTITIONED BY (p) AS SELECT value AS n, value % 2 AS p FROM range(4)")
+    sql("CREATE TABLE t PARTITIONED BY (p) AS SELECT range AS n, range % 2 AS p FROM range(4)")
     before, stats = sql("SELECT * FROM t ORDER BY n"), SqlStats()
     for change in (
         "DELETE FROM t",
@@ -48,7 +48,7 @@ def test_one_statement_undoes_each_change_and_each_undo(sql, load):
 
 def test_no_file_is_added_again_after_its_removal(sql, load):
     """Java's expiry deletes each file that an expired snapshot has removed."""
-    sql("CREATE TABLE t PARTITIONED BY (n) AS SELECT value AS n FROM range(2)")
+    sql("CREATE TABLE t PARTITIONED BY (n) AS SELECT range AS n FROM range(2)")
     first, paths = load().current_snapshot().snapshot_id, paths_of(load())
     sql("DELETE FROM t WHERE n = 1")
     stats = SqlStats()
@@ -67,7 +67,7 @@ def test_no_file_is_added_again_after_its_removal(sql, load):
 
 
 def test_restoring_follows_deletes_partitions_and_columns(sql, load, volume):
-    sql("CREATE TABLE t AS SELECT value AS n FROM range(3)")
+    sql("CREATE TABLE t AS SELECT range AS n FROM range(3)")
     table = load()
     [path] = paths_of(table)
     put_parquet(volume, "raw.parquet", {"n": [3]})
@@ -108,7 +108,7 @@ def test_refusals(sql, load, limited):
 
 
 def test_other_clients_learn_the_way_back(sql, served, gateway, volume, load, tmp_path):
-    sql("CREATE TABLE t AS SELECT value AS n FROM range(3)")
+    sql("CREATE TABLE t AS SELECT range AS n FROM range(3)")
     name, first = f'"{volume.name}".default.t', load().current_snapshot().snapshot_id
     login = {DatabaseOptions.AUTHORIZATION_HEADER.value: f"Bearer {served.key}"}
     with dbapi.connect(gateway.url, login, autocommit=True) as db, db.cursor() as cursor:

@@ -4,6 +4,7 @@ from typing import get_args
 
 import pyarrow as pa
 from google.protobuf.message_factory import GetMessageClass
+from pyiceberg.types import IntegerType
 
 from holdfast_gateways.sql.syntax.statements import Kind
 from holdfast_gateways.sql.worker.flight import COMMANDS
@@ -106,6 +107,11 @@ def _small_files(cell):
         table.append(ROWS)
 
 
+def _narrow_column(cell):
+    table = Warehouse(cell.tenant.lake).load_table("in.table")
+    table.update_schema().add_column("narrow", IntegerType()).commit()
+
+
 def _emptied_after_a_tag(cell):
     table = Warehouse(cell.tenant.lake).load_table("in.table")
     table.manage_snapshots().create_tag(table.metadata.current_snapshot_id, "full").commit()
@@ -137,6 +143,8 @@ _ROWS = {
     "DoAction: close": Row(
         lambda cell: send(cell, "DoAction", pb.Action(type="ClosePreparedStatement"))
     ),
+    "DoAction: begin": Row(lambda cell: send(cell, "DoAction", pb.Action(type="BeginTransaction"))),
+    "DoAction: end": Row(lambda cell: send(cell, "DoAction", pb.Action(type="EndTransaction"))),
     "ActionCreatePreparedStatementRequest": Row(_prepare, *_OPENED),
     "CommandStatementQuery": Row(statement("SELECT 1"), "", "Query SELECT 1"),
     "CommandBoundStatement": Row(_get(_bound("SELECT ?", 1)), "", "Query SELECT ?"),
@@ -214,6 +222,14 @@ _ROWS = {
         statement(f"ALTER TABLE {_TABLE} SET TBLPROPERTIES ('a' = 'b')"), _WRITE, *_COMMITTED
     ),
     "add_columns": Row(statement(f"ALTER TABLE {_TABLE} ADD COLUMN n INT"), _WRITE, *_COMMITTED),
+    "drop_columns": Row(statement(f"ALTER TABLE {_TABLE} DROP COLUMN id"), _WRITE, *_COMMITTED),
+    "rename_column": Row(statement(f"ALTER TABLE {_TABLE} RENAME id TO n"), _WRITE, *_COMMITTED),
+    "widen_column": Row(
+        statement(f"ALTER TABLE {_TABLE} ALTER narrow TYPE BIGINT"),
+        _WRITE,
+        *_COMMITTED,
+        given=_narrow_column,
+    ),
     "restore": Row(
         statement(f"RESTORE TABLE {_TABLE} TO VERSION AS OF 'full'"),
         _WRITE,

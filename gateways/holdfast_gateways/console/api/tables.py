@@ -12,7 +12,7 @@ _DEADLINE_S = 25.0
 """The time limit of a statement. A request runs up to two, and the page waits for one minute."""
 _TABLES = """SELECT table_catalog AS volume, table_schema AS namespace, table_name AS name
 FROM information_schema.tables WHERE table_type = 'TABLE'"""
-_SNAPSHOTS = """SELECT CAST(snapshot_id AS TEXT) AS id, CAST(committed_at AS BIGINT) AS time_ms,
+_SNAPSHOTS = """SELECT CAST(snapshot_id AS TEXT) AS id, epoch_ms(committed_at) AS time_ms,
 operation, is_current, count(*) OVER () AS snapshots,
 TRY_CAST(summary['total-records'] AS BIGINT) AS records,
 TRY_CAST(summary['total-files-size'] AS BIGINT) AS size,

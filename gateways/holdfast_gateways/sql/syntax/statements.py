@@ -18,7 +18,9 @@ from holdfast_gateways.sql.syntax.versions import Version, expression_end, witho
 _TEXT_BYTES_MAX = 1 << 20
 _PARAMETERS_MAX = 10_000
 _FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL|ATTACH|INSTALL|LOAD|PRAGMA|EXPORT|IMPORT"
-_OTHER_ADDITIONS = "ADD (?:CONSTRAINT|PRIMARY|FOREIGN|UNIQUE|CHECK|PARTITION|INDEX)"
+_NOT_OF_COLUMNS = (
+    "(?:ADD|DROP) (?:CONSTRAINT|PRIMARY|FOREIGN|UNIQUE|CHECK|PARTITION|INDEX)|RENAME TO"
+)
 _TRANSACTIONS = ("BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "END")
 Kind = Literal[
     "query",
@@ -33,12 +35,16 @@ Kind = Literal[
     "drop",
     "set_properties",
     "add_columns",
+    "drop_columns",
+    "rename_column",
+    "widen_column",
     "optimize",
     "restore",
     "create_schema",
     "drop_schema",
 ]
 ROW_CHANGES = ("delete", "update", "merge")
+COLUMN_CHANGES = ("add_columns", "drop_columns", "rename_column", "widen_column")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +62,9 @@ class Statement:
     """The statement's flags: "optional" (IF EXISTS or IF NOT EXISTS), "replace" and "purge"."""
     partitioning: tuple[str, ...] | None = None
     options: Mapping[str, str] = field(default_factory=dict)
-    """A table's properties, or the "url" and "format" of COPY."""
+    """A table's properties, the "url" and "format" of COPY, or the name "to" which to rename."""
+    columns: tuple[tuple[str, ...], ...] = ()
+    """The paths of the columns to drop, rename or widen."""
     versions: tuple[Version, ...] = ()
     parameter_count: int = 0
 
@@ -68,7 +76,7 @@ def parse(text: str) -> Statement:
         raise InvalidArgument("the statement is longer than 1 MiB: use parameters or bulk ingest")
     sql, parameter_count = _normalized(tokens_of(text.removeprefix("\ufeff")))
     statement = _Parser(tokens_of(sql)).statement()
-    if statement.sql and statement.kind not in ("create", "add_columns"):
+    if statement.sql and statement.kind not in ("create", *COLUMN_CHANGES):
         sql, versions = without_versions(tokens_of(statement.sql))
         statement = replace(statement, sql=sql, versions=versions)
     return replace(statement, parameter_count=parameter_count)
@@ -209,9 +217,47 @@ class _Parser:
         if self._accept("SET TBLPROPERTIES"):
             return Statement("set_properties", target=target, options=self._properties())
         tokens = self._tokens
-        if self._at in tokens.find(_OTHER_ADDITIONS) or not self._accept("ADD"):
-            raise self._unexpected(", where ADD COLUMN or SET TBLPROPERTIES should be")
+        forms = {
+            "ADD": self._add,
+            "DROP": self._remove,
+            "RENAME": self._rename,
+            "ALTER": self._widen,
+        }
+        if self._at in tokens.find(_NOT_OF_COLUMNS) or not (
+            form := forms.get(tokens.word(self._at))
+        ):
+            raise self._unexpected(
+                ", where ADD, DROP, RENAME or ALTER COLUMN, or SET TBLPROPERTIES should be"
+            )
+        self._at += 1
         _ = self._accept("COLUMN") or self._accept("COLUMNS")
+        return form(target)
+
+    def _remove(self, target: Name) -> Statement:
+        self._note("IF EXISTS", "optional")
+        has_brackets, paths = self._accept("("), [self._path()]
+        while self._accept(","):
+            paths.append(self._path())
+        if has_brackets:
+            self._expect(")")
+        return Statement("drop_columns", target=target, columns=tuple(paths))
+
+    def _rename(self, target: Name) -> Statement:
+        path = self._path()
+        self._expect("TO")
+        return Statement("rename_column", "", target, columns=(path,), options={"to": self._part()})
+
+    def _widen(self, target: Name) -> Statement:
+        path = self._path()
+        self._accept("SET DATA")
+        self._expect("TYPE")
+        if found := next(self._tokens.find("USING|NOT NULL|COMMENT '"), None):
+            self._at = found
+            raise self._unexpected()
+        return Statement("widen_column", f"c {self._rest()}", target, columns=(path,))
+
+    def _add(self, target: Name) -> Statement:
+        tokens = self._tokens
         self._note("IF NOT EXISTS", "optional")
         if tokens.word(self._at) == "(":
             columns = self._brackets()
@@ -270,6 +316,12 @@ class _Parser:
             raise self._unexpected(", where a name should be")
         self._at += 1
         return self._tokens.name(self._at - 1)
+
+    def _path(self) -> tuple[str, ...]:
+        parts = [self._part()]
+        while self._accept("."):
+            parts.append(self._part())
+        return tuple(parts)
 
     def _name(self) -> Name:
         parts = [self._part()]

@@ -5,27 +5,31 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import compress
 
 import pyarrow as pa
 from pyiceberg import exceptions as iceberg
 from pyiceberg.table import Transaction
 from pyiceberg.table.update import SetPropertiesUpdate
 
-from holdfast.errors import AlreadyExists, ConditionFailed, InvalidArgument
+from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name, table_name
 from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.syntax.row_changes import inserted_rows, with_types
-from holdfast_gateways.sql.syntax.statements import ROW_CHANGES, Statement
+from holdfast_gateways.sql.syntax.statements import COLUMN_CHANGES, ROW_CHANGES, Statement
+from holdfast_gateways.sql.syntax.tokens import tokens_of
+from holdfast_gateways.sql.worker.altering import alter_columns
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
-from holdfast_gateways.sql.worker.definitions import declared_schema, redefine, storable_schema
+from holdfast_gateways.sql.worker.definitions import declared_schema, redefine
 from holdfast_gateways.sql.worker.exports import copy_to_file
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.restoring import restore
-from holdfast_gateways.sql.worker.row_changes import attempts, change_rows, kept_changing
+from holdfast_gateways.sql.worker.row_changes import change_rows
+from holdfast_gateways.sql.worker.storing import check_fields, storable_schema
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
-from holdfast_gateways.tables.corrections import iceberg_schema, table_of
+from holdfast_gateways.tables.corrections import table_of
 from holdfast_gateways.tables.maintenance import maintain_table
 
 _NOTHING_TO_DO: dict[str, type[Exception]] = {
@@ -53,8 +57,8 @@ def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Sc
         outcomes = [change_rows(scope, name, statement, row) for row in rows]
         first = next(filter(None, (it.previous_snapshot_id for it in outcomes)), None)
         return Outcome(sum(it.rows for it in outcomes), first)
-    if kind == "add_columns":
-        _add_columns(scope, name, statement)
+    if kind in COLUMN_CHANGES:
+        alter_columns(scope, name, statement)
         return Outcome(0)
     if kind == "restore":
         return restore(scope, name, statement, rows[0])
@@ -87,6 +91,8 @@ def insert_query(
     sql, columns = inserted_rows(statement.sql, columns)
     query = Query(scope, replace(statement, sql=sql), values)
     if sql[:6].upper() == "VALUES":
+        if values is not None:
+            _check_values(scope, statement, values, columns)
         return query, columns
     if values is not None:
         _check_fit(query.described(), columns)
@@ -98,6 +104,29 @@ def _check_fit(given: pa.Schema, columns: pa.Schema) -> None:
         raise InvalidArgument(
             f"INSERT fills {len(columns)} columns, and its query has {len(given)}"
         )
+    for kind, column in zip(given.types, columns, strict=True):
+        check_fields(kind, column.type, column.name)
+
+
+def _check_values(
+    scope: Scope, statement: Statement, values: Sequence[pa.Scalar], columns: pa.Schema
+) -> None:
+    """Checks the fields of the structs in VALUES, each of which has a type of its own."""
+    tokens = tokens_of(statement.sql)
+    start = next(at for at in tokens.outermost(0, len(tokens)) if tokens.words[at] == "VALUES")
+    has_structs = ["struct<" in str(it) for it in columns.types]
+    nested = {
+        (tokens.text(item.start, item.stop), column)
+        for row in (tokens.items(start + 1, len(tokens)) if any(has_structs) else ())
+        for item, column in compress(
+            zip(tokens.items(row.start + 1, row.stop - 1), columns, strict=False), has_structs
+        )
+        if tokens.words[item.start] != "DEFAULT"
+    }
+    if nested:
+        texts, fields = zip(*nested, strict=True)
+        query = Query(scope, replace(statement, sql=f"SELECT {', '.join(texts)}"), values)
+        _check_fit(query.described(), pa.schema(fields))
 
 
 def _inserted(
@@ -119,11 +148,12 @@ def ingest(
         create: Whether to create a missing table, and its namespace.
         existing: What to do with an existing table: "fail", "append" or "replace".
     """
-    schema = storable_schema(rows.schema)
+    schema = storable_schema(rows.schema, null_type=pa.string())
     transaction = _open(scope, name, schema, create, existing, {})
     if existing == "replace":
         redefine(transaction, schema, None)
-    return _store(scope, transaction, rows, existing == "replace", existing == "fail").rows
+    replaces, must_be_new = existing == "replace", existing == "fail"
+    return _store(scope, transaction, rows, replaces, must_be_new, is_exact=True).rows
 
 
 def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> None:
@@ -139,23 +169,6 @@ def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> N
         case _:
             update = SetPropertiesUpdate(updates=dict(statement.options))
             warehouse.commit(name.identifier, (), (update,))
-
-
-def _add_columns(scope: Scope, name: Name, statement: Statement) -> None:
-    """Adds columns to the schema. No file is rewritten, because a missing column reads as null."""
-    fields = iceberg_schema(declared_schema(scope, statement.sql, is_added=True)).fields
-    if reserved := [it.name for it in fields if it.name[:1] in ("", "#")]:
-        raise InvalidArgument(f"a column's name cannot be empty or start with #: {reserved[0]!r}")
-    for table in attempts(scope, name):
-        update, names = table.update_schema(), {it.name for it in table.schema().fields}
-        for field in fields:
-            if field.name not in names:
-                update.add_column((field.name,), field.field_type, field.doc)
-            elif "optional" not in statement.clauses:
-                raise AlreadyExists(f"table {name.table} already has a column {field.name!r}")
-        with suppress(iceberg.CommitFailedException):
-            return update.commit()
-    raise kept_changing()
 
 
 def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> Outcome:
@@ -199,8 +212,9 @@ def _store(
     batches: Iterable[pa.RecordBatch],
     replaces: bool,
     must_be_new: bool = False,
+    is_exact: bool = False,
 ) -> Outcome:
-    with FileWriter(scope, transaction) as writer:
+    with FileWriter(scope, transaction, is_exact) as writer:
         writer.write(batches)
         files = writer.flush()
     if committed := commit(transaction, files, None if replaces else ()):

@@ -14,10 +14,11 @@ from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
 from pyiceberg.types import UUIDType
 
 from holdfast.errors import InvalidArgument
-from holdfast_gateways.sql.engine.types import arrow_type, plain_type
+from holdfast_gateways.sql.engine.types import arrow_type
 from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.syntax.tokens import NUMBER, Tokens
+from holdfast_gateways.sql.syntax.tokens import NUMBER, Edits, Tokens
+from holdfast_gateways.sql.worker.storing import storable_schema
 from holdfast_gateways.tables.corrections import iceberg_schema, stage
 
 _UNENFORCED = re.compile(
@@ -28,12 +29,17 @@ _CONSTRAINTS = ("CHECK", "CONSTRAINT", "FOREIGN", "PRIMARY", "UNIQUE")
 _ALLOWED = "CREATE TABLE takes names, types, NOT NULL and COMMENT"
 _ALLOWED_IF_ADDED = "ADD COLUMN appends a column of nulls: it takes a name, a type and COMMENT"
 _NOT_IF_ADDED = {"NOT": "NOT NULL", "FIRST": "FIRST", "AFTER": "AFTER", ".": "a nested field"}
+_UNSIGNED = {it: f"U{it}" for it in ("TINYINT", "SMALLINT", "INTEGER", "BIGINT")}
+_UNSIGNED["INT"] = "UINTEGER"
+_DECIMALS = dict.fromkeys(("DECIMAL", "NUMERIC", "DEC"), "DECIMAL(38, 10)")
+"""Types without a precision. DuckDB's own default would round to three places."""
 _TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "HOUR": "hour"}
 
 
 def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Schema:
     """Returns the schema for a list of column definitions."""
-    tokens, allowed = Tokens(columns), _ALLOWED_IF_ADDED if is_added else _ALLOWED
+    tokens = Tokens(_in_duckdb_types(Tokens(columns)))
+    allowed = _ALLOWED_IF_ADDED if is_added else _ALLOWED
     fields = []
     for item in tokens.items(0, len(tokens)):
         words = {tokens.words[at]: at for at in tokens.outermost(item.start + 1, item.stop)}
@@ -52,22 +58,27 @@ def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Sc
     return storable_schema(pa.schema(fields))
 
 
-def storable_schema(schema: pa.Schema) -> pa.Schema:
-    """Returns the schema in Iceberg's types."""
-    if len({it.lower() for it in schema.names}) < len(schema):
-        raise InvalidArgument("two columns have the same name: rename one with AS")
-    return pa.schema(it.with_type(plain_type(it.type, _storable)) for it in schema)
-
-
-def _storable(kind: pa.DataType) -> pa.DataType:
-    if pa.types.is_null(kind):
-        raise InvalidArgument("a column that holds only NULL has no type: CAST it")
-    if pa.types.is_timestamp(kind):
-        return pa.timestamp("us", kind.tz and "UTC")
-    if pa.types.is_time(kind):
-        return pa.time64("us")
-    widened = {pa.uint32(): pa.int64(), pa.float16(): pa.float32(), pa.date64(): pa.date32()}
-    return widened.get(kind, kind)
+def _in_duckdb_types(tokens: Tokens) -> str:
+    """Rewrites the types of column definitions that Spark and MySQL spell differently."""
+    edits: Edits = {}
+    closers: list[str] = []
+    for at, word in enumerate(tokens.words):
+        following = tokens.word(at + 1)
+        if word == "ARRAY" and following == "<":
+            edits |= {at: " ", at + 1: ""}
+            closers.append("[]")
+        elif word in ("MAP", "STRUCT") and following == "<":
+            edits[at + 1] = "("
+            closers.append(")")
+        elif word == ">" and closers:
+            edits[at] = closers.pop()
+        elif word == ":":
+            edits[at] = " "
+        elif word in _UNSIGNED and following == "UNSIGNED":
+            edits |= {at: _UNSIGNED[word], at + 1: ""}
+        elif word in _DECIMALS and following in ("", ",", ")", ">", "[", "NOT", "NULL", "COMMENT"):
+            edits[at] = _DECIMALS[word]
+    return tokens.edited(edits)
 
 
 def redefine(

@@ -7,13 +7,13 @@ from collections.abc import Iterable
 from pathlib import PurePosixPath
 
 import pyarrow as pa
-import pyarrow.compute as pc
 from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import Transaction
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.worker.storing import stored
 from holdfast_gateways.tables import VolumeFileIO
 from holdfast_gateways.tables.corrections import table_of
 from holdfast_gateways.tables.data_files import write_data_files
@@ -24,12 +24,15 @@ _FILE_BYTES = 128 << 20
 
 
 class FileWriter:
-    """Writes data files, matching columns by name. If its `with` block raises, it deletes them."""
+    """Writes data files, matching columns by name. If its `with` block raises, it deletes them.
 
-    def __init__(self, scope: Scope, transaction: Transaction) -> None:
+    `is_exact` is for rows from outside SQL, whose values must be stored exactly as they are.
+    """
+
+    def __init__(self, scope: Scope, transaction: Transaction, is_exact: bool = False) -> None:
         io = table_of(transaction).io
         assert isinstance(io, VolumeFileIO)
-        self._metadata, self._io = transaction.table_metadata, io
+        self._metadata, self._io, self._is_exact = transaction.table_metadata, io, is_exact
         self._schema = schema_to_pyarrow(self._metadata.schema(), {}, False)
         self._file_bytes = min(_FILE_BYTES, scope.limits.memory_bytes // 16)
         self._held: list[pa.RecordBatch] = []
@@ -48,9 +51,9 @@ class FileWriter:
             if unknown := set(batch.schema.names) - set(self._schema.names):
                 raise InvalidArgument(f"the table has no column {min(unknown)!r}")
             if batch.num_rows:
-                columns = [_column(batch, field) for field in self._schema]
+                columns = [_column(batch, field, self._is_exact) for field in self._schema]
                 self._held.append(pa.record_batch(columns, self._schema))
-                self._held_bytes += batch.nbytes
+                self._held_bytes += self._held[-1].nbytes
             if self._held_bytes >= self._file_bytes:
                 self.flush()
 
@@ -79,10 +82,9 @@ class FileWriter:
         self._files = []
 
 
-def _column(batch: pa.RecordBatch, field: pa.Field) -> pa.Array:
+def _column(batch: pa.RecordBatch, field: pa.Field, is_exact: bool) -> pa.Array:
     values = batch[field.name] if field.name in batch.schema.names else pa.nulls(batch.num_rows)
+    values = stored(values, field.type, field.name, is_exact)
     if values.null_count and not field.nullable:
         raise InvalidArgument(f"column {field.name!r} is NOT NULL, and a row has no value for it")
-    options = pc.CastOptions(field.type)
-    options.allow_time_truncate = field.type != pa.date32()  # Iceberg has no nanoseconds.
-    return pc.cast(values, options=options)
+    return values
