@@ -58,7 +58,7 @@ def test_a_statement_that_fails_midway_changes_nothing(sql, volume):
     sql("CREATE TABLE t AS SELECT 1 AS n")
     failing = "SELECT 1 / (50000 - range) AS n FROM range(60000)"
     for start in ("INSERT INTO t", "CREATE OR REPLACE TABLE t AS", "CREATE TABLE u AS"):
-        with pytest.raises(InvalidArgument, match="Divide by zero"):
+        with pytest.raises(InvalidArgument, match="Division by zero"):
             sql(f"{start} {failing}")
     assert sql("SELECT * FROM t") == [(1,)]
     assert Warehouse(volume).list_tables("default") == [("default", "t")]

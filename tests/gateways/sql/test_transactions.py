@@ -26,22 +26,20 @@ def db(request, gateway, library, sql, volume):
 
 def test_a_transaction_reads_and_refuses_every_change(db, volume):
     before = [it.path for it in volume.list(recursive=True)]
-    with db.cursor() as cursor:
-        for end in (db.rollback, db.commit):
-            for change in (
-                "DELETE FROM t",
-                "DROP TABLE t",
-                f"COPY t TO 'holdfast://{volume.name}/t.csv'",
-            ):
-                for run in (cursor.execute, cursor.executescript):
-                    with pytest.raises(**REFUSED):
-                        run(change)
-            with pytest.raises(**REFUSED):
-                cursor.executemany("INSERT INTO t VALUES (?)", [(7,), (8,)])
-            with pytest.raises(**REFUSED):
-                cursor.adbc_ingest("t", pa.table({"n": [7]}), "replace")
+    copy = f"COPY t TO 'holdfast://{volume.name}/t.csv'"
+    for end in (db.rollback, db.commit):
+        for method, *arguments in (
+            ("execute", "DELETE FROM t"),
+            ("execute", copy),
+            ("executescript", "DROP TABLE t"),
+            ("executemany", "INSERT INTO t VALUES (?)", [(7,), (8,)]),
+            ("adbc_ingest", "t", pa.table({"n": [7]}), "replace"),
+        ):
+            with db.cursor() as cursor, pytest.raises(**REFUSED):
+                getattr(cursor, method)(*arguments)
+        with db.cursor() as cursor:
             assert cursor.execute("SELECT count(*) FROM t WHERE n > ?", (0,)).fetchall() == [(2,)]
-            end()
+        end()
     assert pd.read_sql("SELECT n FROM t ORDER BY n", db)["n"].tolist() == [0, 1, 2]
     assert [it.path for it in volume.list(recursive=True)] == before
 

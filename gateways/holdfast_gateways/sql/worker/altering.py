@@ -27,7 +27,7 @@ _REWRITE = "write the table again with CREATE OR REPLACE TABLE ... AS SELECT"
 def alter_columns(scope: Scope, name: Name, statement: Statement) -> None:
     """Adds, renames, widens or drops columns, and repeats that after a conflict."""
     declared: _Fields = ()
-    if statement.sql:
+    if statement.kind in ("add_columns", "widen_column"):
         is_added = statement.kind == "add_columns"
         declared = iceberg_schema(declared_schema(scope, statement.sql, is_added)).fields
     if statement.kind == "widen_column" and len(declared) > 1:
@@ -125,9 +125,9 @@ def _check_mapping(old: TableMetadata, new: TableMetadata) -> None:
         by_id = {it.field_id: it for it in after}
         for field in before:
             kept = by_id.get(field.field_id)
-            if lost := set(field.names) - set(kept.names if kept else ()):
+            if kept is None or not set(field.names) <= set(kept.names):
                 raise InvalidArgument(
-                    f"files that were added to the table have another column named {min(lost)!r}: "
-                    "choose a new name"
+                    "files that were added to the table have used that name for their column "
+                    f"{field.names[-1]!r}: choose a new name"
                 )
-            pending.append((field.fields, kept.fields if kept else ()))
+            pending.append((field.fields, kept.fields))
