@@ -1,6 +1,7 @@
 """Statements that need more than their memory."""
 
 import hashlib
+import os
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from holdfast.errors import QuotaExceeded
+from tests.support.csi.driver import children_of
 from tests.support.datanode.waiting import wait_for
 from tests.support.sql.serving import put_parquet, rows, running_gateway
 
@@ -30,13 +32,14 @@ def small(served, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def spill_files(folder, pid="self"):
+def spill_files(folder, pid=None):
     """Returns the descriptors that this process's descendants have for files in a folder."""
-    found, process = [], Path(f"/proc/{pid}")
-    with suppress(OSError):
-        for child in " ".join(map(Path.read_text, process.glob("task/*/children"))).split():
-            found += spill_files(folder, child)
-        found += [it for it in process.glob("fd/*") if it.resolve().is_relative_to(folder)]
+    found = []
+    for child in children_of(pid or os.getpid()):
+        found += spill_files(folder, child)
+        with suppress(OSError):
+            descriptors = Path(f"/proc/{child}/fd").iterdir()
+            found += [it for it in descriptors if it.resolve().is_relative_to(folder)]
     return found
 
 
