@@ -179,9 +179,13 @@ def _single(bodies: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _handshake(call: Call, bodies: Iterator[bytes]) -> Iterator[Message]:
-    """Exchanges a user name and password for a bearer token, which is the key itself."""
+    """Exchanges a user name and password for a bearer token, which is the key itself.
+
+    It sends no message. After one, ADBC's driver would leave the call open, and would adopt this
+    token again when it ends the call, by then perhaps in a transaction.
+    """
     _issue_token(call)
-    yield pb.Empty()
+    yield from ()
 
 
 def _issue_token(call: Call, suffix: str = "") -> None:

@@ -27,19 +27,19 @@ def db(request, gateway, library, sql, volume):
 def test_a_transaction_reads_and_refuses_every_change(db, volume):
     before = [it.path for it in volume.list(recursive=True)]
     copy = f"COPY t TO 'holdfast://{volume.name}/t.csv'"
-    for end in (db.rollback, db.commit):
+    for before_it in (db.adbc_get_info, db.rollback, db.commit):
+        before_it()
+        with db.cursor() as cursor:
+            assert cursor.execute("SELECT count(*) FROM t WHERE n > ?", (0,)).fetchall() == [(2,)]
         for method, *arguments in (
+            ("adbc_ingest", "t", pa.table({"n": [7]}), "replace"),
             ("execute", "DELETE FROM t"),
             ("execute", copy),
             ("executescript", "DROP TABLE t"),
             ("executemany", "INSERT INTO t VALUES (?)", [(7,), (8,)]),
-            ("adbc_ingest", "t", pa.table({"n": [7]}), "replace"),
         ):
             with db.cursor() as cursor, pytest.raises(**REFUSED):
                 getattr(cursor, method)(*arguments)
-        with db.cursor() as cursor:
-            assert cursor.execute("SELECT count(*) FROM t WHERE n > ?", (0,)).fetchall() == [(2,)]
-        end()
     assert pd.read_sql("SELECT n FROM t ORDER BY n", db)["n"].tolist() == [0, 1, 2]
     assert [it.path for it in volume.list(recursive=True)] == before
 
