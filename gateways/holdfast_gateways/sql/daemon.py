@@ -56,7 +56,7 @@ _TOKENS_MAX = 256
 _IN_TRANSACTION = ".in-transaction"
 """Ends the bearer token of a connection that is in a transaction. ADBC's driver sends no id of a
 transaction with a bulk ingest, or with a statement that it prepared earlier. But it does adopt the
-token of any response."""
+token of any response. It does so in the background, so the id still counts where there is one."""
 
 
 class SqlGateway(RpcGateway):

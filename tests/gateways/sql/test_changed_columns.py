@@ -138,7 +138,7 @@ def test_types_are_declared_as_in_duckdb_or_spark(sql, volume):
     assert sql("SELECT * FROM t") == rows(table_of(volume).scan().to_arrow()) == expected
 
 
-def test_an_insert_drops_no_field_of_a_struct(sql):
+def test_no_change_drops_a_field_of_a_struct(sql):
     sql("CREATE TABLE t (n INT, s STRUCT(a INT, l STRUCT(b INT)[]))")
     for values in ("{a: 1, z: 2}", "{a: 1, l: [{b: 1, z: 2}]}"):
         for source in (f"SELECT 1, {values}", f"VALUES (1, NULL), (2, {values})"):
@@ -147,4 +147,12 @@ def test_an_insert_drops_no_field_of_a_struct(sql):
     with pytest.raises(InvalidArgument, match="has no field 'z'"):
         sql("INSERT INTO t (s) VALUES (?)", {"a": 1, "z": 2})
     sql("INSERT INTO t VALUES (1, {A: 1}), (2, DEFAULT), (?, (3, [{b: 4}]))", 3)
-    assert sql("SELECT s.a FROM t ORDER BY n") == [(1,), (None,), (3,)]
+    merge = "MERGE INTO t USING (SELECT 9 AS n, {a: 1, z: 2} AS s) x ON t.n = x.n WHEN MATCHED"
+    for change in (
+        "UPDATE t SET s = {a: 1, l: [{z: 2}]}",
+        f"{merge} THEN UPDATE SET n = 0 WHEN NOT MATCHED THEN INSERT *",
+    ):
+        with pytest.raises(InvalidArgument, match="has no field 'z'"):
+            sql(change)
+    sql("UPDATE t SET s = {a: '7'} WHERE n = 1")
+    assert sql("SELECT s.a FROM t ORDER BY n") == [(7,), (None,), (3,)]

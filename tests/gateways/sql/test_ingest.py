@@ -79,6 +79,8 @@ def test_a_value_that_would_change_is_refused_with_its_column(adbc, sql):
     for values in (
         pa.array([1], pa.timestamp("ns")),
         pa.array([[1]], pa.list_(pa.duration("ns"))),
+        pa.array([{}], pa.struct([])),
+        pa.array([[{"a": 1, "A": 2}]]),
         pa.array([1], pa.decimal256(50, 0)),
         pa.array([(1, 2, 3)], pa.month_day_nano_interval()),
         pa.array(pd.period_range("2026-01", periods=1, freq="M").array),

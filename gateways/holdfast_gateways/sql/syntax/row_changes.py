@@ -75,6 +75,7 @@ def changed_rows(kind: str, sql: str, alias: str, schema: pa.Schema) -> str:
     """Returns the query of a DELETE, UPDATE or MERGE, from the SQL after its table's alias.
 
     Its columns are the `POSITION` of the table's row, `ACTION`, and the row to store, if any.
+    Values for a column of the null type are not cast.
     """
     tokens = tokens_of(sql)
     schema = pa.schema(zip(distinct_names(schema.names), schema.types, strict=True))
@@ -193,7 +194,9 @@ def _select(clauses: Sequence[_Clause], alias: str, schema: pa.Schema, rows: str
         for number, field in enumerate(schema):
             old = f"{quoted(alias)}.{quoted(field.name)}" if clause.action == "UPDATE" else "NULL"
             value = clause.values.get(field.name, old)
-            yield f"c{number}: CAST({value} AS {sql_type(field.type)})"
+            if not pa.types.is_null(field.type):
+                value = f"CAST({value} AS {sql_type(field.type)})"
+            yield f"c{number}: {value}"
 
     cases = (f"WHEN {it.condition} THEN {{{', '.join(fields(it))}}}" for it in clauses)
     # A column of the source, unlike NULL, keeps an aggregate from being accepted beside it.

@@ -26,7 +26,7 @@ from holdfast_gateways.sql.worker.exports import copy_to_file
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.restoring import restore
 from holdfast_gateways.sql.worker.row_changes import change_rows
-from holdfast_gateways.sql.worker.storing import check_fields, storable_schema
+from holdfast_gateways.sql.worker.storing import check_fields, has_struct, storable_schema
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.corrections import table_of
@@ -114,7 +114,7 @@ def _check_values(
     """Checks the fields of the structs in VALUES, each of which has a type of its own."""
     tokens = tokens_of(statement.sql)
     start = next(at for at in tokens.outermost(0, len(tokens)) if tokens.words[at] == "VALUES")
-    has_structs = ["struct<" in str(it) for it in columns.types]
+    has_structs = [*map(has_struct, columns.types)]
     nested = {
         (tokens.text(item.start, item.stop), column)
         for row in (tokens.items(start + 1, len(tokens)) if any(has_structs) else ())

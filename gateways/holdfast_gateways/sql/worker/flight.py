@@ -146,8 +146,7 @@ class FlightCall:
         self._unrecorded = command.query
         values = base64.b64encode(command.parameters).decode()
         defaults: Request = {"volume": job.volume, "namespace": job.namespace}
-        # A marked token tells more than a handle can, which may outlast its transaction.
-        if pb.CommandStatementQuery.FromString(body).transaction_id and not job.in_transaction:
+        if pb.CommandStatementQuery.FromString(body).transaction_id:
             defaults["transaction"] = True
         return {"sql": command.query, **defaults, "parameters": values}
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -26,6 +28,7 @@ from holdfast_gateways.sql.syntax.row_changes import ACTION, changed_rows
 from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.query import Query
+from holdfast_gateways.sql.worker.storing import check_fields, has_struct
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_kvstore.runtime.backoff import Backoff
 
@@ -99,6 +102,15 @@ class Target:
         schema = self._reader.arrow
         sql = changed_rows(statement.kind, statement.sql, statement.alias, schema)
         source = Source(pa.schema([*schema, *POSITION]), self._rows)
+        if values is not None and statement.kind != "delete" and any(map(has_struct, schema.types)):
+            bare = pa.schema(
+                it.with_type(pa.null()) if has_struct(it.type) else it for it in schema
+            )
+            uncast = changed_rows(statement.kind, statement.sql, statement.alias, bare)
+            with suppress(duckdb.Error):  # Without casts, two clauses may have no common type.
+                query = Query(self._scope, replace(statement, sql=uncast), values, target=source)
+                for given, it in zip(query.described().types[-len(schema) :], schema, strict=True):
+                    check_fields(given, it.type, it.name)
         return Query(self._scope, replace(statement, sql=sql), values, target=source)
 
     def _rows(self, scan: Scan) -> str:

@@ -32,9 +32,19 @@ def storable_schema(schema: pa.Schema, null_type: pa.DataType | None = None) -> 
         if b"pandas.period" in (extension, metadata.get(b"ARROW:extension:name")):
             raise InvalidArgument(f"column {field.name!r} has periods: use dt.to_timestamp()")
         kind = plain_type(field.type, partial(_storable, field.name, null_type))
+        _check_structs(kind, field.name)
         unit = {"doc": "microseconds"} if types.is_duration(field.type) else {}
         fields.append(pa.field(field.name, kind, field.nullable, metadata | unit))
     return pa.schema(fields)
+
+
+def _check_structs(kind: pa.DataType, column: str) -> None:
+    if types.is_struct(kind) and len({it.lower() for it in kind.names}) < max(1, len(kind)):
+        raise InvalidArgument(
+            f"column {column!r} has a struct without fields, or with two of the same name"
+        )
+    for at in range(kind.num_fields):
+        _check_structs(kind.field(at).type, column)
 
 
 def _storable(column: str, null_type: pa.DataType | None, kind: pa.DataType) -> pa.DataType:
@@ -127,6 +137,11 @@ def _converted(values: pa.Array, kind: pa.DataType, is_exact: bool) -> pa.Array:
     if pc.any(differs).as_py():
         raise pa.ArrowInvalid(f"{values.filter(differs)[0]} would change")
     return result
+
+
+def has_struct(kind: pa.DataType) -> bool:
+    """Returns whether a type is a struct, or a list or map of structs."""
+    return "struct<" in str(kind)
 
 
 def check_fields(given: pa.DataType, kind: pa.DataType, path: str) -> None:
