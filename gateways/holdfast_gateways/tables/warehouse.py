@@ -343,7 +343,8 @@ class Warehouse(Namespaces):
         new = supported(new).model_copy(update={"location": io.location_of(directory)})
         number = version_of(base.metadata_location) + 1 if base else 0
         folder = settings.folder_of(new, io, "metadata")
-        path, new = self._put_metadata(f"{folder}/{number:05}", new, before and before.metadata)
+        old = before.metadata if before else None
+        path, new = self._put_metadata(f"{folder}/{number:05}", new, old)
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins).encode()
         etag = base.etag if base else None
         try:

@@ -119,7 +119,7 @@ def _check_wider(path: str, old: t.IcebergType, new: t.IcebergType) -> None:
 
 def _check_mapping(old: TableMetadata, new: TableMetadata) -> None:
     """Raises if a name would pass to another column, although added files know columns by name."""
-    pending = [(old.name_mapping() or (), new.name_mapping() or ())]
+    pending = [([*(old.name_mapping() or ())], [*(new.name_mapping() or ())])]
     while pending:
         before, after = pending.pop()
         by_id = {it.field_id: it for it in after}
