@@ -65,6 +65,23 @@ def test_types_widen_in_any_order(shards):
     ]
 
 
+def test_filters_and_extremes_heed_the_widened_type(shards, sql):
+    ms, ns, start = pa.timestamp("ms"), pa.timestamp("ns"), "TIMESTAMP_NS '1970-01-01 00:00:00"
+    for low, high, between in (
+        (one(2, pa.int32()), one(2.5), "2.25"),
+        (one(1.5), one(2, pa.int32()), "1.75"),
+        (one(0.1), one(0.1, pa.float32()), "0.1000000001e0"),
+        (one(-1, pa.int8()), one(2**32 - 1, pa.uint32()), "2147483648"),
+        (one(Decimal("0.1")), one(Decimal("0.125")), "0.11"),
+        (one(1_999_998, ns), one(2, ms), f"{start}.001999999'"),
+        (one(2, ms), one(2_000_002, ns), f"{start}.002000001'"),
+    ):
+        shards(low, high, one(None))
+        for condition, expected in ((f"< {between}", 0), (f"> {between}", 1), ("IS NULL", 2)):
+            assert sql(f"SELECT n FROM 'holdfast://./*' WHERE a {condition}") == [(expected,)]
+        assert sql("SELECT count(a), min(a) < max(a) FROM 'holdfast://./*'") == [(2, True)]
+
+
 @pytest.mark.parametrize("statistics", [True, False])
 def test_a_file_that_does_not_fit_is_named(shards, statistics):
     for columns in (
@@ -229,7 +246,9 @@ def test_every_share_of_a_scan_has_the_same_types(served, sql, volume):
 def test_a_damaged_page_or_footer_is_an_error_that_names_the_file(sql, volume):
     size = put_parquet(volume, "good.parquet", {"n": range(1000)})
     content = volume.get("good.parquet")
+    for number in range(20):
+        volume.put(f"{'az'[number % 2]}{number}.parquet", content)
     for start in (4, size - 8 - int.from_bytes(content[-8:-4], "little")):
         volume.put("bad.parquet", content[:start] + b"\xff" * 20 + content[start + 20 :])
-        with pytest.raises(InvalidArgument, match=r"bad\.parquet"):
-            sql("SELECT sum(n) FROM 'holdfast://./*.parquet'")
+        with pytest.raises(InvalidArgument, match=r"^[^/]*//[^/]*/bad\.parquet[^/]*$"):
+            sql("FROM 'holdfast://./*.parquet' JOIN 'holdfast://./a0.parquet' USING (n)")

@@ -90,3 +90,15 @@ def test_bounds_that_an_old_writer_compared_as_signed(sql, volume, low, high, ki
     volume.put("a.parquet", edited(rows, (bounds, b"\x08\x04" + most + b"\x08\x02" + least)))
     assert sql(f"SELECT n FROM 'holdfast://./a.parquet' WHERE n = {written}") == [(high,)]
     assert sql(f"SELECT n FROM 'holdfast://./a.parquet' WHERE n < {written}") == [(low,)]
+
+
+def test_statistics_that_one_row_group_lacks(sql, volume):
+    nine = b"\x08" + (9).to_bytes(8, "little")
+    rows = pa.table({"n": [9, None, 1, 2]})
+    edit = (b"\x18%s\x18%s\x16\x02\x28%s\x18%s\x11\x11" % ((nine,) * 4), b"")
+    volume.put("a.parquet", edited(rows, edit, row_group_size=2))
+    source = "FROM 'holdfast://./a.parquet'"
+    assert sql(f"SELECT min(n), max(n) {source}") == [(1, 9)]
+    assert sql(f"SELECT count(n) {source}") == [(3,)]
+    for condition in ("n IS NULL", "n > 2"):
+        assert sql(f"SELECT count(*) {source} WHERE {condition}") == [(1,)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import pyarrow as pa
@@ -12,6 +13,7 @@ import pyarrow.parquet as pq
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.engine.types import plain_type
 from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_kvstore.runtime.lru import LruCache
 
 _MAGIC = b"PAR1"
@@ -49,6 +51,14 @@ def footer_of(file: OpenFile) -> Footer:
             raise InvalidArgument(f"{file.url} is not a valid Parquet file: {error}") from None
         _footers.put(file.version, footer, 2 * footer.schema.serialize().size)
     return footer
+
+
+def footers_of(scope: Scope, files: Sequence[OpenFile]) -> list[Footer]:
+    """Returns the footers of files, and reads those that are not cached at the same time."""
+    known = [_footers.get(file.version) for file in files]
+    missing = [file for file, footer in zip(files, known, strict=True) if footer is None]
+    read = iter(scope.in_threads(footer_of, missing))
+    return [footer or next(read) for footer in known]
 
 
 def decoded_schema(text: str | bytes) -> pa.Schema:

@@ -17,7 +17,7 @@ from pyarrow import types
 
 from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.engine.types import plain_type
-from holdfast_gateways.sql.sources.footers import decoded_schema, footer_of, parquet_file
+from holdfast_gateways.sql.sources.footers import decoded_schema, footers_of, parquet_file
 from holdfast_gateways.sql.sources.hive import Partitions, Texts
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.parquet_scans import misread_columns, parquet_scan
@@ -106,7 +106,7 @@ def _renamed(kind: pa.DataType) -> pa.DataType:
 
 def _unusual(scope: Scope, files: Sequence[OpenFile], stored: pa.Schema) -> frozenset[str]:
     """Returns the names of the columns that DuckDB would misread or refuse."""
-    footers = scope.in_threads(footer_of, files)
+    footers = footers_of(scope, files)
     kinds = ((bytes(it.columns.serialize()), it.writer) for it in footers)
     if len({it.lower() for it in stored.names if it}) < len(stored):
         return frozenset(stored.names)
@@ -146,7 +146,7 @@ def _arrays_of(file: OpenFile, wanted: list[pa.Field]) -> Iterator[tuple[int, di
 
 
 def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.Schema:
-    found = [it.columns for it in scope.in_threads(footer_of, files)]
+    found = [it.columns for it in footers_of(scope, files)]
     examples: dict[bytes, tuple[pa.Schema, OpenFile]] = {}
     for schema, file in zip(found, files, strict=True):
         examples.setdefault(bytes(schema.serialize()), (schema, file))
