@@ -63,7 +63,7 @@ class Layout(NamedTuple):
         borders = bytes([_QUOTE, _CR, _LF, ord(self.delimiter)])
         # The index -1 gives the block's last byte, which is a line feed.
         outside = (data.take(quotes[::2] - 1), data.take(quotes[1::2] + 1))
-        if len(quotes) % 2 or any(it.tobytes().strip(borders) for it in outside):
+        if len(quotes) % 2 or any(it.tobytes().translate(None, borders) for it in outside):
             raise IrregularError
         is_end = data == _LF
         if _CR in block:

@@ -6,8 +6,8 @@ more digits than a double holds become decimals.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import NamedTuple
@@ -15,7 +15,8 @@ from typing import NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from holdfast_gateways.sql.sources.digits import Digits
+from holdfast_gateways.sql.sources.digits import Digits, representatives
+from holdfast_gateways.sql.sources.text import NULLS
 
 
 class Kind(NamedTuple):
@@ -29,6 +30,7 @@ class Kind(NamedTuple):
     """Rearranges the groups of `pattern` into an ISO date."""
 
 
+_MINUS = "\u2212"
 _SPACES = "\u00a0\u202f"
 """The no-break spaces that spreadsheets put between thousands."""
 
@@ -40,7 +42,7 @@ def _number(decimal: str, thousands: str) -> Kind:
     digits = rf"{whole}|({whole}|{grouped}{{3,4}}|[1-9]\d+)?{fraction}"
     return Kind(
         pa.float64(),
-        rf"[-\x{{2212}}]?(({digits})([eE][+-]?\d{{1,3}})?|[iI]nf(inity)?)|NaN|nan",
+        rf"[-{_MINUS}]?(({digits})([eE][+-]?\d{{1,3}})?|[iI]nf(inity)?)|NaN|nan",
         decimal,
     )
 
@@ -52,19 +54,14 @@ _MONTH_FIRST = _DAY_FIRST._replace(iso=r"\3-\1-\2")
 _EXCLUDED = {".": _COMMA, ",": _POINT, "day-first": _MONTH_FIRST, "month-first": _DAY_FIRST}
 """The kind that each value of the options `decimal` and `dates` rules out."""
 _TEXT = Kind(pa.string(), "")
-_INTEGER = Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}")
+_INTEGER = Kind(pa.int64(), rf"0|[-{_MINUS}]?[1-9]\d{{0,18}}")
 _LIST = r"^\d+(,(0|[1-9]\d*))?$"
 """Matches a number with a decimal comma that could also be a list of ids."""
 _NO_DIGITS = Digits()
-_SAMPLE_CELLS = 2048
-_NULLS = (
-    *("NA", "na", "N/A", "n/a", "N.A.", "n.a.", "#N/A", "#NA", "<NA>", "NaT", "\\N"),
-    *("NULL", "Null", "null", "(null)", "None", "none", "nil"),
-)
-"""What stands for null in a column whose other cells have a type."""
+_FEW_CELLS, _SAMPLE_CELLS = 16, 2048
 _SIGNS = ("-", "--", "\u2013", "\u2014", "?", ".", "..", "missing", "unknown", "#DIV/0!", "#VALUE!")
-"""What may stand for null there, but may also mean something, such as zero."""
-MARKERS = (*_NULLS, *_SIGNS)
+"""What may stand for null among typed values, but may also mean something, such as zero."""
+MARKERS = (*NULLS, *_SIGNS)
 _KINDS = (
     _INTEGER,
     _POINT,
@@ -102,14 +99,14 @@ class Evidence:
         """Returns the evidence of the earlier cells and these."""
         if not self.kinds:
             return self
-        if 2 * len(cells[:_SAMPLE_CELLS].unique()) < min(len(cells), _SAMPLE_CELLS):
+        if self.has_values and self.kinds[0] in (_INTEGER, _POINT):
+            cells = representatives(cells, has_fractions=_COMMA not in self.kinds)
+        elif 2 * len(cells[:_SAMPLE_CELLS].unique()) < min(len(cells), _SAMPLE_CELLS):
             cells = cells.unique()
         values, marker = _trimmed(cells, options).drop_null(), ""
         if (kept := _nulled(values, MARKERS)).null_count:
             marker = _chosen(*values.filter(kept.is_null()).unique().to_pylist())
             values = kept.drop_null()
-        if _INTEGER in self.kinds and len(values):
-            values = _extremes(values)
         found = self._of(values, delimiter, options) if len(values) else Evidence()
         return self.merged(replace(found, marker=marker))
 
@@ -181,15 +178,6 @@ def _chosen(*markers: str) -> str:
     return max(markers, key=lambda it: (it in _SIGNS, it))
 
 
-def _extremes(values: pa.Array) -> pa.Array:
-    """Returns only the least and the greatest of plain integers, which give the same evidence."""
-    with suppress(pa.ArrowInvalid):
-        values[:1].cast(pa.int64())  # A cast that fails is slow, because it tries every value.
-        if (numbers := values.cast(pa.int64())).cast(pa.string()).equals(values):
-            return pa.array(map(str, pc.min_max(numbers).values()), pa.string())
-    return values
-
-
 def _first_with(values: pa.Array, pattern: str) -> str:
     found = values.filter(pc.match_substring_regex(values, pattern))
     return str(found[0]) if len(found) else ""
@@ -199,14 +187,17 @@ def _digits(values: pa.Array, kind: Kind, possible: Sequence[Kind]) -> Digits:
     if kind not in possible:
         return _NO_DIGITS
     if _INTEGER in possible:
-        return Digits(whole=pc.max(pc.utf8_length(values)).as_py())
-    return Digits.of_array(_normalized(values, kind))
+        return Digits(whole=pc.max(pc.utf8_length(pc.utf8_ltrim(values, f"-0{_MINUS}"))).as_py())
+    return Digits.of(representatives(_normalized(values, kind)).to_pylist())
 
 
 def _fits(values: pa.Array, kind: Kind) -> bool:
-    for some in (values[:1], values):
-        if not pc.all(pc.match_substring_regex(some, f"^({kind.pattern})$")).as_py():
-            return False
+    # Arrow is faster for each value, but compiles the pattern in each call.
+    first, rest = values[:_FEW_CELLS].to_pylist(), values[_FEW_CELLS:]
+    if not all(re.fullmatch(kind.pattern, it, re.ASCII) for it in first):
+        return False
+    if len(rest) and pc.match_substring_regex(rest, f"^(?:{kind.pattern})$").false_count:
+        return False
     try:
         if not kind.decimal:
             _normalized(values, kind).cast(kind.type)
@@ -223,7 +214,7 @@ def _nulled(values: pa.Array, texts: Sequence[str]) -> pa.Array:
     shortest = pc.min(pc.binary_length(values)).as_py() or 0
     if not (texts := [it for it in texts if len(it.encode()) >= shortest]):
         return values
-    is_null = pc.is_in(values, pa.array(texts))
+    is_null = pc.is_in(values, pa.array(texts, pa.string()))
     return pc.if_else(is_null, None, values) if is_null.true_count else values
 
 
@@ -240,7 +231,7 @@ def _normalized(values: pa.Array, kind: Kind) -> pa.Array:
     if kind.decimal or kind == _INTEGER:
         written = _written(values)
         marks = {".": "", ",": "."} if kind.decimal == "," else {",": ""}
-        for old, new in (marks | {"\u2212": "-"} | dict.fromkeys(_SPACES, "")).items():
+        for old, new in (marks | {_MINUS: "-"} | dict.fromkeys(_SPACES, "")).items():
             if old.encode()[0] in written:
                 values = pc.replace_substring(values, old, new)
     return values
@@ -253,7 +244,7 @@ def converted(cells: pa.Array, kind: Kind, options: Mapping[str, str]) -> pa.Arr
         if not values.null_count:
             return cells
         return pc.if_else(pc.and_not(values.is_null(), pc.utf8_is_space(cells)), None, cells)
-    values = _normalized(_nulled(values, _NULLS), kind)
+    values = _normalized(_nulled(values, NULLS), kind)
     if pa.types.is_decimal(kind.type) and b"e" in _written(values).lower():
         return pa.array([text and Decimal(text) for text in values.to_pylist()], kind.type)
     return values.cast(kind.type)

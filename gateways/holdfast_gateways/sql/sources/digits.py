@@ -24,6 +24,39 @@ def is_shortest(numbers: pa.Array) -> Any:
     return pc.equal(printed, numbers).to_numpy(zero_copy_only=False, writable=True)
 
 
+def representatives(texts: pa.Array, has_fractions: bool = True) -> pa.Array:
+    """Returns the texts that decide a column's type, which is most often a few.
+
+    Of the plain numbers that a double holds, such as 0, -12 and 0.25, it keeps a negative one and
+    those with the most digits before and after the point. It keeps all other texts.
+    """
+    texts = pa.concat_arrays([texts])  # The offsets of a copy begin at 0.
+    offsets = np.frombuffer(texts.buffers()[1], np.int32, len(texts) + 1)
+    if not offsets[-1]:
+        return texts
+    data = np.frombuffer(texts.buffers()[2], np.uint8, offsets[-1])
+    starts, lengths = offsets[:-1].astype(np.intp), np.diff(offsets)
+    is_negative = (data.take(starts, mode="clip") == ord("-")) & (lengths > 0)
+    is_other, whole = data - np.uint8(ord("0")) > ord("9") - ord("0"), lengths - is_negative
+    is_other[starts[is_negative]] = False
+    scale = np.full_like(whole, -1)
+    if has_fractions:
+        points = pc.find_substring(texts, ".").to_numpy()
+        is_other[(starts + points)[points >= 0]] = False
+        scale = np.where(points >= 0, lengths - points - 1, scale)
+        whole -= scale + 1
+    is_zero = data.take(starts + is_negative, mode="clip") == ord("0")
+    is_plain = (whole > 0) & (whole <= DOUBLE_DIGITS) & (scale != 0)
+    is_plain &= ~is_zero | ((whole == 1) & (~is_negative | (scale > 0)))
+    is_plain[np.searchsorted(offsets[1:], np.flatnonzero(is_other), "right")] = False
+    if (is_long := is_plain & (lengths > DOUBLE_DIGITS)).any():
+        is_plain[is_long] = is_shortest(texts.filter(is_long))
+    is_plain[[np.argmax(it * is_plain) for it in (whole - is_zero + 1, scale + 1, is_negative)]] = (
+        False
+    )
+    return texts.filter(~is_plain)
+
+
 class Digits(NamedTuple):
     """The precision that the numbers seen so far in a column need."""
 
@@ -46,9 +79,9 @@ class Digits(NamedTuple):
         found = cls()
         for text in numbers:
             before, _, after = text.partition(".")
-            is_plain = (after or before).isdigit()
+            is_plain = (after or before.removeprefix("-")).isdigit()
             if is_plain and (len(text) <= DOUBLE_DIGITS or found._allows(text, len(after))):
-                whole, scale = max(whole, len(before)), max(scale, len(after))
+                whole, scale = max(whole, len(before.lstrip("-0"))), max(scale, len(after))
             else:
                 found = found.merged(cls._of_unusual(text))
         return found.merged(cls(whole, scale))
@@ -60,22 +93,6 @@ class Digits(NamedTuple):
             return shortest == text
         is_long = len(shortest.partition("e")[0].strip("-0.")) > DOUBLE_DIGITS + 1
         return (is_long or self.is_floating) and f"{double:.{scale}f}" == text
-
-    @classmethod
-    def of_array(cls, numbers: pa.Array) -> Digits:
-        """Returns what `of` would, and calls it only for the numbers that are not plain."""
-        lengths = pc.binary_length(numbers).to_numpy()
-        points = pc.find_substring(numbers, ".").to_numpy()
-        whole = np.where(points < 0, lengths, points)
-        is_plain = is_shortest(numbers) if lengths.max() > DOUBLE_DIGITS else False
-        is_plain |= lengths <= DOUBLE_DIGITS
-        offsets = np.cumsum(lengths)
-        data = np.frombuffer(pa.concat_arrays([numbers]).buffers()[2], np.uint8, offsets[-1])
-        is_plain[np.searchsorted(offsets, np.flatnonzero(data > ord("9")), "right")] = False
-        found = cls(
-            *(int(it.max(initial=0, where=is_plain)) for it in (whole, lengths - whole - 1))
-        )
-        return found.merged(cls.of(numbers.filter(~is_plain).to_pylist()))
 
     @classmethod
     def _of_unusual(cls, text: str) -> Digits:

@@ -51,7 +51,9 @@ def _pattern(shape: Any) -> str:
         return rf"\[(?:{item}(?:,{item})*)?\]" if len(item) <= _PATTERN_CHARACTERS_MAX else item
     if isinstance(shape, Digits):
         whole, scale = min(shape.whole, DOUBLE_DIGITS), min(shape.scale, _SCALE_MAX)
-        return (_INTEGER % (whole - 1) if whole else "0") + rf"(?:\.\d{{1,{scale}}})?" * bool(scale)
+        return (_INTEGER % (whole - 1) if whole else "-?0") + rf"(?:\.\d{{1,{scale}}})?" * bool(
+            scale
+        )
     return _PATTERNS.get(shape, "null")
 
 

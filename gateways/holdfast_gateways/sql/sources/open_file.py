@@ -90,7 +90,9 @@ class _Cursor(io.RawIOBase):
         return self._position
 
     def readinto(self, buffer: Any) -> int:
-        data = self._file.read(self._position, len(buffer))
-        buffer[: len(data)] = data
-        self._position += len(data)
-        return len(data)
+        count = 0
+        for piece in self._file.pieces(self._position, self._position + len(buffer)):
+            buffer[count : count + len(piece)] = piece
+            count += len(piece)
+        self._position += count
+        return count

@@ -17,6 +17,11 @@ import pyarrow as pa
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.open_file import OpenFile
 
+NULLS = (
+    *("NA", "na", "N/A", "n/a", "N.A.", "n.a.", "#N/A", "#NA", "<NA>", "NaT", "\\N"),
+    *("NULL", "Null", "null", "(null)", "None", "none", "nil"),
+)
+"""What stands for null in a column whose other values have a type."""
 _MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
