@@ -16,6 +16,13 @@ def test_a_marker_among_typed_values_is_null(read):
     assert read("a.csv", "x\n10\n-Inf\n9\n", "min(x), max(x)") == [(float("-inf"), 10.0)]
 
 
+def test_a_marker_among_typed_values_of_json_is_null(read):
+    marked = '{"n": "NA", "x": ["n/a"], "s": "NA", "t": "NA"}\n' * 100
+    lines = marked + '{"n": 10, "x": [2.5], "s": "DE"}\n{"n": 9}'
+    found = read("a.jsonl", lines, "min(n), sum(x[1]), count(s), count(t), count(*)")
+    assert found == [(9, 2.5, 101, 100, 102)]
+
+
 def test_a_marker_among_text_is_text(read):
     text = "id,country,sign,other\n1,NA,-,NA\n2,DE,+,NA\n"
     assert read("a.csv", text) == [(1, "NA", "-", "NA"), (2, "DE", "+", "NA")]

@@ -26,6 +26,7 @@ from holdfast_gateways.sql.sources.json_lines import lines_in, news_among
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.source import batches_of, remembered
 from holdfast_gateways.sql.sources.text import (
+    NULLS,
     IrregularError,
     TextTable,
     blocks_of,
@@ -40,6 +41,7 @@ _TYPES = {
     "integer": pa.int64(),
     "long": pa.int64(),  # Too large to be exact as a double.
     "text": pa.string(),
+    "marker": pa.string(),  # One of `NULLS`, which is null if other values have a type.
 }
 _INTEGER_DIGITS = Digits(whole=len(str(2**53)))
 _INFERRED_ROWS = 64
@@ -232,8 +234,11 @@ def _shape_of(values: Iterable[Any]) -> Shape:
         return [_shape_of(chain.from_iterable(filled))]
     if kinds == {_Number}:
         return Digits.of(filled)
-    if kinds == {int, _Number}:
-        return _merged(*(_shape_of(it for it in filled if type(it) is kind) for kind in kinds))
+    if kinds == {str}:
+        return "marker" if all(it in NULLS for it in filled) else "text"
+    if len(kinds) > 1:
+        shapes = (_shape_of(it for it in filled if type(it) is kind) for kind in kinds)
+        return reduce(_merged, shapes)
     if kinds == {int} and -(2**63) <= min(filled) <= max(filled) < 2**63:
         return "integer" if max(map(abs, filled)) <= 2**53 else "long"
     return "boolean" if kinds == {bool} else "text" if kinds else None
@@ -248,6 +253,9 @@ def _merged(one: Shape, other: Shape) -> Shape:
         return one | {name: _merged(one.get(name), each) for name, each in other.items()}
     if isinstance(one, list) and isinstance(other, list):
         return [_merged(one[0], other[0])]
+    if "marker" in (one, other):
+        typed = other if one == "marker" else one
+        return "text" if isinstance(typed, dict | list) else typed
     if (one, other) in (("integer", "long"), ("long", "integer")):
         return "long"
     one, other = (_INTEGER_DIGITS if each == "integer" else each for each in (one, other))
@@ -274,8 +282,8 @@ def _fitter(shape: Shape) -> Callable[[Any], Any]:
         return lambda value: value and list(map(item, value))
     if isinstance(shape, Digits):
         number = float if kind == pa.float64() else Decimal
-        return lambda value: None if value is None else number(value)
-    return lambda value: value
+        return lambda value: None if value is None or value in NULLS else number(value)
+    return lambda value: None if isinstance(value, str) else value
 
 
 def _written(value: Any) -> str:

@@ -11,10 +11,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from holdfast_gateways.sql.sources.digits import DOUBLE_DIGITS, Digits, is_shortest
+from holdfast_gateways.sql.sources.text import NULLS
 
 _INTEGER = r"-?(?:0|[1-9]\d{0,%d})"
 _PATTERNS = {
     "boolean": "true|false",
+    "marker": "|".join(re.escape(json.dumps(it)) for it in NULLS),
     "integer": _INTEGER % (DOUBLE_DIGITS - 1),
     "long": _INTEGER % 17 + r"|-?[1-8]\d{18}",
     "text": r'"(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*"',
