@@ -127,15 +127,15 @@ def test_what_copy_writes_is_read_back(read, sql, ending):
 
 def test_copy_writes_what_other_programs_expect(sql, volume):
     query = """SELECT '' AS "a""b", NULL::TEXT AS n, -('nan'::DOUBLE) AS x, 'say "NaN"' AS s,
-        [{'k': '-inf'::DOUBLE}] AS l"""
+        [{'k': '-inf'::DOUBLE}] AS l, 0.5 AS f, NULL AS z"""
     for ending in ("csv", "jsonl"):
         assert sql(f"COPY ({query}) TO 'holdfast://./a.{ending}'") == [(1,)]
     assert volume.get("a.csv").decode().splitlines() == [
-        '"a""b","n","x","s","l"',
-        '"",,nan,"say ""NaN""","[{""k"":-Infinity}]"',
+        '"a""b","n","x","s","l","f","z"',
+        '"",,nan,"say ""NaN""","[{""k"":-Infinity}]",0.5,',
     ]
     expected = {'a"b': "", "n": None, "x": "nan", "s": 'say "NaN"', "l": [{"k": "-inf"}]}
-    assert json.loads(volume.get("a.jsonl")) == expected
+    assert json.loads(volume.get("a.jsonl")) == expected | {"f": 0.5, "z": None}
     assert math.isnan(sql("SELECT x FROM 'holdfast://./a.csv'")[0][0])
     assert sql("COPY (SELECT * FROM range(300000)) TO 'holdfast://./a.parquet'") == [(300_000,)]
     assert pq.read_metadata(io.BytesIO(volume.get("a.parquet"))).num_row_groups == 3

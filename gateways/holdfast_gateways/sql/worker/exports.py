@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from holdfast.errors import InvalidArgument
-from holdfast_gateways.sql.engine.types import client_schema
+from holdfast_gateways.sql.engine.types import client_schema, sql_type
 from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.syntax.tokens import literal, quoted
@@ -60,12 +60,17 @@ def _write_parquet(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes
 def _write_csv(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes]) -> int:
     """Writes CSV with all text in quotes, so that a null differs from an empty string."""
     file.write(f"{','.join(map(quoted, schema.names))}\n".encode())
-    cells = (_cell(f"#{at}", kind) for at, kind in enumerate(schema.types, 1))
+    cells = map(_cell, _columns(schema), schema.types)
     count = 0
     for lines in query.formatted("concat(" + ", ',', ".join(cells) + ", chr(10))"):
         file.write(_joined(lines))
         count += len(lines)
     return count
+
+
+def _columns(schema: pa.Schema) -> list[str]:
+    """Returns the SQL of the columns, in the types that a SELECT would return."""
+    return [f"CAST(#{at} AS {sql_type(kind)})" for at, kind in enumerate(schema.types, 1)]
 
 
 def _cell(column: str, kind: pa.DataType) -> str:
@@ -78,7 +83,7 @@ def _cell(column: str, kind: pa.DataType) -> str:
 
 
 def _write_json(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes]) -> int:
-    pairs = (f"{literal(name)}, #{at}" for at, name in enumerate(schema.names, 1))
+    pairs = map("{}, {}".format, map(literal, schema.names), _columns(schema))
     count = 0
     for lines in query.formatted(f"CAST(json_object({', '.join(pairs)}) AS TEXT) || chr(10)"):
         text = _joined(lines)

@@ -187,8 +187,8 @@ class Query:
 
     def formatted(self, expression: str) -> Iterator[pa.Array]:
         """Yields the value of a text expression for each row. `#1` is the first column."""
-        relation = self._relation.project(expression)
-        return (it[0] for it in results.batches_of(relation, results.schema_of(relation)))
+        relation, schema = self._relation.project(expression), pa.schema({"text": pa.string()})
+        return (it[0] for it in results.batches_of(relation, schema))
 
     def value(self) -> Any:
         """Returns the only value of a query, with times in microseconds."""
