@@ -20,7 +20,7 @@ from bench.cpu import tree_cpu_seconds
 from bench.figure import Bound, Figure
 from bench.peers.sql.suites import LAYOUT, check, local_duckdb
 
-ROWS = 480_000
+ROWS = 500_000
 """About 40 MB."""
 _CITIES = ("Oslo", "Lima", "São Paulo", "Washington, D.C.", "Nairobi", "Zürich", "Ho Chi Minh City")
 _NOTES = ("gift", 'a 27" screen', "leave at the door, please", "returned")
