@@ -200,7 +200,7 @@ def test_jdbc(gateway, library, volume):
         "2 it's 2.50",
         "transactions false",
         "updated 1",
-        "9999-01-02T03:04:05.678 03:04:05 2026-01-02",
+        "9999-01-02 03:04:05.678 03:04:05 2026-01-02",
         f"{volume.name} db t",
         "id BIGINT",
         "name VARCHAR",
