@@ -53,7 +53,7 @@ class Layout(NamedTuple):
             raise IrregularError from None
         return [it.chunk(0) if it.num_chunks == 1 else it.combine_chunks() for it in table.columns]
 
-    def doubtful_rows(self, block: bytes) -> list[bytes]:
+    def doubtful_rows(self, block: bytes, row_count: int) -> list[bytes]:
         """Returns the rows of several lines in which each line could be a row, after one row that
         only quoting explains. Raises IrregularError if a quote is misplaced."""
         if not self.has_quoting or _QUOTE not in block:
@@ -69,10 +69,10 @@ class Layout(NamedTuple):
         if _CR in block:
             returns = np.flatnonzero(data == _CR)
             is_end[returns[data[returns + 1] != _LF]] = True
+        if np.count_nonzero(is_end) == row_count:
+            return []
         ends = np.flatnonzero(is_end) + 1
         last_lines = np.flatnonzero(np.searchsorted(quotes, ends) & 1 == 0)
-        if len(last_lines) == len(ends):
-            return []
         delimiters = np.searchsorted(np.flatnonzero(data == ord(self.delimiter)), ends)
         is_other_width = np.diff(delimiters, prepend=0) != self.width - 1
         first_lines = np.append(0, last_lines[:-1] + 1)

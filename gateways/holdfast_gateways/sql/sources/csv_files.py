@@ -252,11 +252,11 @@ class _Parser:
     def regular_columns(self, layout: Layout) -> Iterator[list[pa.Array]]:
         """Yields what `columns` would. Raises if that could differ, but without the right line."""
         for block in layout.blocks(self._file, self._options):
-            for row in layout.doubtful_rows(block):
+            cells = layout.cells(block, range(layout.width))
+            for row in layout.doubtful_rows(block, len(cells[0])):
                 lines = [line.decode() for line in row.splitlines(keepends=True)]
                 if self._quotes:
                     self._quotes.add(-1, lines, next(csv.reader(lines, delimiter=self.delimiter)))
-            cells = layout.cells(block, range(layout.width))
             matches = map(pc.equal, cells, self.header)
             if (first := next(matches)).true_count and reduce(pc.and_, matches, first).true_count:
                 raise IrregularError

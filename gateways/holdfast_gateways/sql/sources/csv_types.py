@@ -99,6 +99,11 @@ class Evidence:
         """Returns the evidence of the earlier cells and these."""
         if not self.kinds:
             return self
+        if not self.has_values and len(cells) > _SAMPLE_CELLS:
+            # The first cells rule out most kinds, which makes the others cheap.
+            first = self.after(cells[:_FEW_CELLS], delimiter, options)
+            if first.has_values:
+                return first.after(cells, delimiter, options)
         if self.has_values and self.kinds[0] in (_INTEGER, _POINT):
             cells = representatives(cells, has_fractions=_COMMA not in self.kinds)
         elif 2 * len(cells[:_SAMPLE_CELLS].unique()) < min(len(cells), _SAMPLE_CELLS):
@@ -239,6 +244,10 @@ def _normalized(values: pa.Array, kind: Kind) -> pa.Array:
 
 def converted(cells: pa.Array, kind: Kind, options: Mapping[str, str]) -> pa.Array:
     """Returns the values of cells. Text keeps its spaces, and other blank cells are null."""
+    if kind in (_INTEGER, _POINT) and "null" not in options:
+        is_bare = not _written(cells).translate(None, b"0123456789.-e")
+        if is_bare and pc.min(pc.binary_length(cells)).as_py():
+            return cells.cast(kind.type)
     values = _trimmed(cells, options)
     if kind == _TEXT:
         if not values.null_count:
