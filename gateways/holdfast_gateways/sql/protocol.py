@@ -49,8 +49,6 @@ class Job:
     wants_schema: bool
     in_transaction: bool = False
     """Whether the caller's connection has begun a transaction, in which it may only read."""
-    is_probed: bool = False
-    """Whether an earlier worker has run the start-up checks of the libraries successfully."""
 
 
 def send(connection: Connection, kind: bytes, payload: bytes = b"") -> None:

@@ -64,7 +64,6 @@ class CallRunner:
                 limits.memory_bytes, limits.queries_max, reuse_bytes=reuse_bytes, idle_s=_IDLE_S_MAX
             ),
         )
-        self._is_probed = False
 
     def start(self) -> None:
         self._pool.start()
@@ -78,7 +77,6 @@ class CallRunner:
     ) -> Generator[bytes, None, int]:
         with self._worker(job, is_active) as worker:
             try:
-                job = replace(job, is_probed=self._is_probed)
                 send(worker.connection, MESSAGE, json.dumps(asdict(job)).encode())
                 while (frame := receive(worker.connection))[0] != DONE:
                     if frame[0] == MESSAGE:
@@ -94,7 +92,6 @@ class CallRunner:
                 is_too_large = isinstance(reason, QuotaExceeded)
                 raise out_of_memory(self._limits) if is_too_large else reason from None
         outcome = json.loads(frame[1])
-        self._is_probed |= outcome["is_probed"]
         for table in outcome["committed"]:
             self._maintainer.note(job.tenant, job.key, tuple(table))
         if "error" in outcome:

@@ -127,7 +127,7 @@ def test_the_table_of_a_topic_stays_able_to_take_records(sql, volume):
 def test_types_are_declared_as_in_duckdb_or_spark(sql, volume):
     sql(
         "CREATE TABLE t (m MAP(TEXT, INT), n MAP<STRING, ARRAY<STRUCT<a: INT, decimal DECIMAL>>>, "
-        "u INT UNSIGNED NOT NULL, big BIGINT UNSIGNED, decimal NUMERIC COMMENT 'a > b: c')"
+        "u UINTEGER NOT NULL, big UBIGINT, decimal NUMERIC COMMENT 'a > b: c')"
     )
     small = Decimal("0.0123456789")
     sql(

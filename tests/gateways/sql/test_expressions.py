@@ -33,7 +33,7 @@ def test_a_window_extends_a_named_one(sql):
     windows = "WINDOW w AS (PARTITION BY g), w2 AS (w ORDER BY id), w3 AS (w2)"
     items = "sum(id) OVER (w ORDER BY id) AS a, sum(id) OVER w3 AS b"
     assert sql(f"{ROWS} SELECT {items} FROM t {windows} ORDER BY id") == [(1, 1), (3, 3), (3, 3)]
-    with pytest.raises(InvalidArgument, match=".nowhere. does not exist"):
+    with pytest.raises(InvalidArgument, match=r".nowhere. does not exist"):
         sql(f"{ROWS} SELECT sum(id) OVER (nowhere ORDER BY id) FROM t")
 
 

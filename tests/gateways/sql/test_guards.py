@@ -1,8 +1,9 @@
 """What a query may read and use."""
 
-import io
+import gc
 import select
 import socket
+from types import SimpleNamespace
 
 import duckdb
 import pytest
@@ -19,7 +20,6 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast_gateways.sql.engine.database import Database
-from holdfast_gateways.sql.engine.file_systems import Input
 from holdfast_gateways.sql.protocol import QueryLimits
 from tests.chaos.certificate import write_self_signed
 from tests.support.datanode.waiting import wait_for
@@ -80,10 +80,13 @@ def test_no_statement_reaches_local_files_or_urls(sql, library, gateway, tmp_pat
     wait_for(lambda: list(library.audit.records(action="Copy", actor=f"tenant:{library.tenant}")))
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # A worker never closes its spill file.
 def test_the_engine_is_locked_without_the_checks_of_statements(tmp_path):
     (local := tmp_path / "own.csv").write_text("a\nlocal\n")
     database = Database(QueryLimits(spill_directory=str(tmp_path)))
-    earlier = database.inputs.add(Input("an earlier call's", 2, lambda: io.BytesIO(b"a\n")))
+    earlier = database.inputs.add(
+        SimpleNamespace(url="a", version=1, size=2, read=lambda *_: b"a\n")
+    )
     database.end_call()
     with socket.create_server(("127.0.0.1", 0)) as server, database.connection as engine:
         url = f"http://127.0.0.1:{server.getsockname()[1]}"
@@ -104,8 +107,9 @@ def test_the_engine_is_locked_without_the_checks_of_statements(tmp_path):
             with pytest.raises(duckdb.Error):
                 engine.execute(statement).fetchall()
         assert not select.select([server], [], [], 0)[0]
-    database.close()
     assert list(tmp_path.iterdir()) == [local]
+    del database
+    gc.collect()
 
 
 def test_a_query_has_the_rights_of_its_key(sql, served, library, volume, limited):
@@ -141,7 +145,7 @@ def test_memory_is_limited_and_cancelling_frees_the_only_slot(served, library):
     with running_gateway(served, memory_bytes=400 << 20, queries_max=1, spill_bytes=0) as small:
         for statement in (
             "SELECT value FROM range(1000000000) r(value) ORDER BY value % 1000",
-            "SELECT md5(repeat('x', 200000 + value)) FROM range(8000) r(value)",  # It is not counted.
+            "SELECT md5(repeat('x', 200000 + n)) FROM range(8000) r(n)",  # It is not counted.
         ):
             with pytest.raises(QuotaExceeded, match="limit of 400 MiB"):
                 library.sql(statement, gateway=small.url)

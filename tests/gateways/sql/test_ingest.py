@@ -68,17 +68,25 @@ def test_pandas_creates_appends_and_replaces(adbc, sql):
         assert sql("SELECT * FROM t WHERE n = 1") == [("a", 1, NOON, 10**6)] * count
 
 
+def test_times_and_floats_get_the_precision_of_their_columns(adbc, sql):
+    sql("CREATE TABLE t (r REAL, at TIMESTAMP, span BIGINT)")
+    times = {
+        "at": pa.array([1500], pa.timestamp("ns")),
+        "span": pa.array([2500], pa.duration("ns")),
+    }
+    adbc.adbc_ingest("t", pa.table({"r": [0.1], **times}), "append")
+    assert sql("SELECT r = 0.1, epoch_us(at), span FROM t") == [(True, 1, 2)]
+
+
 def test_a_value_that_would_change_is_refused_with_its_column(adbc, sql):
     sql("CREATE TABLE t (r REAL, i INT, b BOOL, d DATE, m DECIMAL(9, 2), s STRUCT(a INT, b INT))")
     for name, value in (
-        *(("r", 0.1), ("r", 2**24 + 1), ("i", 1.5), ("i", 2**31), ("i", "x"), ("b", 2)),
+        *(("r", 1e300), ("r", 2**24 + 1), ("i", 1.5), ("i", 2**31), ("i", "x"), ("b", 2)),
         *(("d", NOON), ("m", 1.255), ("m", Decimal("1.255")), ("s", {"a": 1, "z": 2}), ("s", 1)),
     ):
         with pytest.raises(dbapi.Error, match=f"column '{name}'"):
             adbc.adbc_ingest("t", pa.table({name: [value]}), "append")
     for values in (
-        pa.array([1], pa.timestamp("ns")),
-        pa.array([[1]], pa.list_(pa.duration("ns"))),
         pa.array([{}], pa.struct([])),
         pa.array([[{"a": 1, "A": 2}]]),
         pa.array([1], pa.decimal256(50, 0)),

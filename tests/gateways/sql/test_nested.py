@@ -81,7 +81,10 @@ def test_json_get_takes_each_usual_form_of_a_path(sql):
         **dict.fromkeys(("user.id", "$.user.id"), "7"),
         **dict.fromkeys(("tags.0", "tags[0]", "$.tags[0]"), "é"),
         **dict.fromkeys(('"service.name"', '$."service.name"'), "agent"),
-        **{"$ref": "1", "a/b.0": "2", "user.name": None, "tags.1": None},
+        "$ref": "1",
+        "a/b.0": "2",
+        "user.name": None,
+        "tags.1": None,
     }.items():
         assert sql("SELECT json_get(?, ?)", json.dumps(fields), path) == [(expected,)], path
     assert sql("SELECT json_get('{', 'a'), json_get(?, 'a')", b"\xff") == [(None, None)]

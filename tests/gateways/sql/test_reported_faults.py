@@ -98,7 +98,7 @@ def test_right_answers_on_files_with_nulls_and_nan(sql, volume):
     ]:
         assert sql(f"{files} FROM ({query})") == [(True,)], query
     for overflow in (f"n * {2**62} * 2", f"sum(n + {2**62})", f"DATE '2026-01-01' + n * {2**32}"):
-        with pytest.raises(InvalidArgument, match="CAST|cast"):
+        with pytest.raises(InvalidArgument, match=r"CAST|cast"):
             sql(f"{files} SELECT {overflow} FROM t")
 
 

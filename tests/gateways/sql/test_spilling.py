@@ -20,7 +20,8 @@ ROW_COUNT = 4 * MEMORY_BYTES // TEXT_BYTES
 SECRET = "what only the tenant may read"
 WIDE = (
     f"(SELECT value * 7919 % {ROW_COUNT} AS n, "
-    f"rpad(md5(CAST(value AS TEXT)), {TEXT_BYTES}, '{SECRET}') AS s FROM range({ROW_COUNT}) r(value))"
+    f"rpad(md5(CAST(value AS TEXT)), {TEXT_BYTES}, '{SECRET}') AS s "
+    f"FROM range({ROW_COUNT}) r(value))"
 )
 """Four times the memory."""
 

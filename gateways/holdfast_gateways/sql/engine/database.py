@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
 
 import duckdb
 import structlog
 
 from holdfast_gateways.sql.engine import spill_files
-from holdfast_gateways.sql.engine.file_systems import InputFiles
+from holdfast_gateways.sql.engine.file_systems import Input, InputFiles
 from holdfast_gateways.sql.engine.spill_files import SpillFiles
 from holdfast_gateways.sql.protocol import QueryLimits
 from holdfast_kvstore.runtime.lru import LruCache
@@ -29,6 +33,8 @@ _SETTINGS = {
 _PREAMBLE = rf"""
     SET GLOBAL TimeZone = 'UTC';
     SET GLOBAL Calendar = 'gregorian';
+    SET GLOBAL async_threads = 0;
+    SET GLOBAL parquet_metadata_cache = true;
     SET GLOBAL parquet_can_have_nan = true;
     SET GLOBAL enable_geoparquet_conversion = false;
     CREATE MACRO {AS_TEXT}(x) AS CASE WHEN typeof(x) = 'BLOB'
@@ -57,6 +63,7 @@ _ENGINE_PART, _CACHE_PART = 0.5, 0.2
 what DuckDB does not count, and for the rows that are being sent or stored."""
 _THREAD_BYTES = 128 << 20
 """The memory that DuckDB's manual asks for each thread."""
+_SEARCH_S = 20
 _LOG = structlog.get_logger("gateway")
 
 
@@ -83,17 +90,28 @@ class Database:
         return connection.execute(_PREAMBLE)
 
     def reopen(self) -> None:
-        """Starts again after an internal error, upon which DuckDB refuses all statements."""
+        """Starts again after an internal error, upon which DuckDB may refuse all statements."""
         self.connection.close()
         self.connection = self._connect()
 
-    def close(self) -> None:
-        self.connection.close()
-        if self.spill:
-            self.spill.close()
+    def rows_apart(self, file: Input, query: Callable[[str], str]) -> list[Any] | None:
+        """Runs the query for a file's path outside the call's transaction. None means an error."""
+        with self.connection.cursor() as cursor, suppress(duckdb.Error):
+            return cursor.execute(query(f"'{self.inputs.add(file)}'")).fetchall()
+        return None
+
+    def damaged_file(self) -> Input | None:
+        """Reads the files that were opened last one by one, and returns the first that fails."""
+        due_s = time.monotonic() + _SEARCH_S
+        query = "SELECT max(hash(COLUMNS(*))) FROM read_parquet({})".format
+        for file in sorted(set(self.inputs.recent), key=lambda it: it.size):
+            if time.monotonic() < due_s and self.rows_apart(file, query) is None:
+                return file
+        return None
 
     def end_call(self) -> None:
         self.inputs.files.clear()
+        self.inputs.recent.clear()
         if self.spill:
             self.spill.clear()
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
+from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime
 from threading import get_ident
-from typing import Any, NamedTuple
+from typing import Protocol
 
 from fsspec import AbstractFileSystem
 
-INPUT_PATH = re.compile(r"input://\d+")
+INPUT_PATH = re.compile(r"input://[0-9a-f]+")
 
 
 class FileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -68,13 +70,14 @@ class Handle:
         self._positions.clear()
 
 
-class Input(NamedTuple):
+class Input(Protocol):
     """A file that a call has opened with its caller's key."""
 
     url: str
+    version: tuple[str, object]
     size: int
-    open: Callable[[], Any]
-    """Returns a new handle, with `seek`, `tell`, `read` and `close`."""
+
+    def read(self, start: int, length: int) -> bytes: ...
 
 
 class InputFiles(FileSystem):
@@ -85,12 +88,13 @@ class InputFiles(FileSystem):
     def __init__(self) -> None:
         super().__init__()
         self.files: dict[str, Input] = {}
-        self._count = 0
+        self.recent: deque[Input] = deque(maxlen=1024)
+        """The files opened last. DuckDB's error for a damaged page names no file."""
 
     def add(self, file: Input) -> str:
-        """Returns the file's path, which is never used again."""
-        self._count += 1
-        self.files[path := f"input://{self._count}"] = file
+        """Returns the file's path. DuckDB caches footers by path, so it names one version."""
+        path = f"input://{hashlib.sha256(repr(file.version).encode()).hexdigest()}"
+        self.files[path] = file
         return path
 
     def info(self, path: str, **options: object) -> dict[str, object]:
@@ -98,7 +102,8 @@ class InputFiles(FileSystem):
             raise FileNotFoundError(path)
         return {"name": path, "size": self.files[path].size, "type": "file"}
 
-    def open(self, path: str, mode: str = "rb", **options: object) -> Any:
+    def open(self, path: str, mode: str = "rb", **options: object) -> Handle:
         if path not in self.files or mode != "rb":
             raise FileNotFoundError(path)
-        return self.files[path].open()
+        self.recent.append(self.files[path])
+        return Handle(self.files[path].read)

@@ -55,10 +55,7 @@ class Session:
         """Returns a name that no table of a user has."""
         return f"#{next(self._numbers)}"
 
-    def execute(self, sql: str) -> None:
-        self._cursor.execute(sql)
-
-    def rows(self, sql: str) -> list[tuple[Any, ...]]:
+    def execute(self, sql: str) -> list[tuple[Any, ...]]:
         return self._cursor.execute(sql).fetchall()
 
     def relation(self, sql: str) -> duckdb.DuckDBPyRelation:

@@ -45,9 +45,6 @@ class SpillFiles(FileSystem):
         self.is_full = False
         """Whether a write has failed since `clear`."""
 
-    def close(self) -> None:
-        self._disk.close()
-
     def clear(self) -> None:
         """Gives the disk space back, once no statement is running."""
         with self._lock:

@@ -51,18 +51,10 @@ def plain_type(
     return leaf(kind) if leaf else kind
 
 
-def plain_schema(schema: pa.Schema) -> pa.Schema:
-    """Returns nullable columns of plain types."""
-    return pa.schema([(field.name, plain_type(field.type)) for field in schema])
-
-
 def client_schema(schema: pa.Schema) -> pa.Schema:
     """Returns nullable columns that every client can read: a UUID is its 16 bytes."""
-    return pa.schema([(field.name, plain_type(field.type, _without_uuid)) for field in schema])
-
-
-def _without_uuid(kind: pa.DataType) -> pa.DataType:
-    return pa.binary(16) if kind == pa.uuid() else kind
+    leaf = {pa.uuid(): pa.binary(16)}
+    return pa.schema([(it.name, plain_type(it.type, lambda t: leaf.get(t, t))) for it in schema])
 
 
 def conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:

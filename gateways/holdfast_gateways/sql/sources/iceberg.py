@@ -18,13 +18,14 @@ import pyarrow as pa
 from pyiceberg import expressions
 from pyiceberg.expressions.visitors import bind
 from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
-from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent
+from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent, ManifestFile
 from pyiceberg.schema import Schema
 from pyiceberg.table import DataScan, FileScanTask
 
 from holdfast.errors import ConditionFailed, Unsupported
-from holdfast_gateways.sql.engine.types import plain_schema
+from holdfast_gateways.sql.engine.types import plain_type
 from holdfast_gateways.sql.sources.footers import footer_of
+from holdfast_gateways.sql.sources.manifests import manifests_of
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.parquet_scans import ROW_INDEX, by_file, parquet_scan
 from holdfast_gateways.sql.sources.scope import Scope
@@ -61,7 +62,7 @@ POSITION = pa.schema({FILE: pa.int64(), ROW: pa.int64()})
 
 def arrow_schema(schema: Schema) -> pa.Schema:
     """Returns the columns of a table as queries see them."""
-    return plain_schema(schema_to_pyarrow(schema))
+    return pa.schema([(it.name, plain_type(it.type)) for it in schema_to_pyarrow(schema)])
 
 
 def table_source(scope: Scope, volume: str, name: Names, share: Share | None) -> Source:
@@ -110,24 +111,22 @@ class TableReader:
                 bind(current, predicate, True)
                 if "." not in column:  # Iceberg would take it for a nested field.
                     scan = scan.filter(predicate)
-        self._refuse_equality_deletes()
-        planner = Planner(scan.table_metadata, scan.io, scan.row_filter)
-        snapshot = scan.snapshot()
-        tasks = list(planner.plan_files(snapshot.manifests(scan.io) if snapshot else []))
+        manifests = manifests_of(snapshot, scan.io) if (snapshot := scan.snapshot()) else []
+        self._refuse_equality_deletes(manifests)
+        tasks = list(Planner(scan.table_metadata, scan.io, scan.row_filter).plan_files(manifests))
         if self._share is None:
             return tasks
         wanted = {location for location, _ in self._share.files}
         return [task for task in tasks if task.file.file_path in wanted]
 
-    def _refuse_equality_deletes(self) -> None:
+    def _refuse_equality_deletes(self, manifests: list[ManifestFile]) -> None:
         """Raises if the table has equality deletes. This check precedes the planning of the scan,
         because the planner could wrongly prune the delete files, and they would go unnoticed."""
-        snapshot, io = self._scan.snapshot(), self._scan.io
-        if snapshot is not None and any(
+        if any(
             entry.data_file.content == DataFileContent.EQUALITY_DELETES
-            for manifest in snapshot.manifests(io)
+            for manifest in manifests
             if manifest.content == ManifestContent.DELETES
-            for entry in manifest.fetch_manifest_entry(io)
+            for entry in manifest.fetch_manifest_entry(self._scan.io)
         ):
             raise Unsupported(
                 "the table has equality deletes, which this gateway cannot apply: query it with "

@@ -38,17 +38,13 @@ class OpenFile:
         self._content_id = self._pinned.content_id()
         self.version = (self.url, self._content_id)
 
-    def read(self, offset: int, length: int) -> bytes:
-        """Returns a range, and counts it as scanned."""
-        return b"".join(self.pieces(offset, offset + length))
-
-    def pieces(self, start: int, end: int) -> list[memoryview]:
-        """Returns a range without copying it, and counts it as scanned.
+    def read(self, start: int, length: int) -> bytes:
+        """Returns a range, and counts it as scanned.
 
         Data nodes deliver whole chunks, and neighboring ranges share them, so they are cached.
         """
-        if (end := min(end, self.size)) <= start:
-            return []
+        if (end := min(start + length, self.size)) <= start:
+            return b""
         cache, first = self._scope.database.chunks, start - start % _CHUNK_BYTES
         chunks = {at: cache.get((self._content_id, at)) for at in range(first, end, _CHUNK_BYTES)}
         missing = {at for at, chunk in chunks.items() if chunk is None}
@@ -56,7 +52,8 @@ class OpenFile:
             if is_missing:
                 chunks |= self._fetch(list(run))
         self._scope.count(end - start)
-        return [memoryview(it or b"")[max(0, start - at) : end - at] for at, it in chunks.items()]
+        views = (memoryview(it or b"")[max(0, start - at) : end - at] for at, it in chunks.items())
+        return b"".join(views)
 
     def _fetch(self, offsets: list[int]) -> dict[int, bytes]:
         first, last = offsets[0], min(offsets[-1] + _CHUNK_BYTES, self.size)

@@ -33,6 +33,7 @@ from holdfast_gateways.sql.sources.source import (
     once_for,
     streamed,
 )
+from holdfast_gateways.sql.syntax.tokens import distinct_names
 
 _DIGITS_MAX, _PLACES_KEPT = 38, 18
 _UNITS = ("s", "ms", "us", "ns")
@@ -95,13 +96,9 @@ def _renamed(kind: pa.DataType) -> pa.DataType:
         return pa.map_(_renamed(kind.key_type), _renamed(kind.item_type))
     if not types.is_struct(kind):
         return pa.list_(_renamed(kind.value_type)) if types.is_list(kind) else kind
-    taken, fields = {it.name.lower() for it in kind}, dict[str, pa.Field]()
-    for field in kind:
-        name, number = field.name, 0
-        while not name or name.lower() in fields or (number and name.lower() in taken):
-            name = f"{field.name}_{(number := number + 1)}"
-        fields[name.lower()] = pa.field(name, _renamed(field.type))
-    return pa.struct(fields.values())
+    return pa.struct(
+        zip(distinct_names(kind.names), (_renamed(it.type) for it in kind), strict=True)
+    )
 
 
 def _unusual(scope: Scope, files: Sequence[OpenFile], stored: pa.Schema) -> frozenset[str]:

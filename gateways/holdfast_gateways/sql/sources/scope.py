@@ -14,7 +14,7 @@ import duckdb
 from pyiceberg.table import Table
 
 from holdfast import Cluster, Volume, on_behalf_of
-from holdfast.errors import PermissionDenied
+from holdfast.errors import InvalidArgument, PermissionDenied
 from holdfast_gateways.sql.engine.database import Database
 from holdfast_gateways.sql.engine.file_systems import INPUT_PATH
 from holdfast_gateways.sql.engine.session import Session
@@ -24,6 +24,8 @@ from holdfast_gateways.tables import Warehouse
 T = TypeVar("T")
 Item = TypeVar("Item")
 _THREADS = 16
+_DAMAGE = re.compile(r"Invalid Error: |(?![\w ]+ Error: )|.*(Int96|stats size|is encrypted)")
+"""The errors of DuckDB's reader that name no file. Most have no kind, unlike those of a query."""
 
 
 def refusal(action: str, message: str) -> PermissionDenied:
@@ -55,7 +57,10 @@ class Scope:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if session := self.__dict__.pop("session", None):
             session.close()  # First, because DuckDB's threads may still be reading the files.
-        self.held.close()
+        with self.held:
+            is_damage = isinstance(error, duckdb.Error) and _DAMAGE.match(str(error))
+            if is_damage and not self._failure and (file := self.database.damaged_file()):
+                raise InvalidArgument(f"cannot read {file.url}: {error}") from None
         if error is not None and self._failure is not None:
             raise self._failure from None
         if isinstance(error, duckdb.Error):

@@ -18,6 +18,7 @@ from holdfast_gateways.sql.engine.database import AS_BYTES, AS_TEXT, TRY_AS_TEXT
 from holdfast_gateways.sql.engine.session import Node
 from holdfast_gateways.sql.syntax.refusals import check_node, check_tokens
 from holdfast_gateways.sql.syntax.tokens import Edits, Tokens, quoted, tokens_of
+from holdfast_gateways.sql.syntax.versions import MARK
 
 SEARCHES = {
     "vector_search": ("volume", "index", "vector", "top_k", "filter"),
@@ -90,7 +91,7 @@ class ParsedQuery:
         """Returns the query on other FROM items, which are given in the order of `references`."""
         edits, by_reference = dict(self._edits), dict(zip(self.references, tables, strict=True))
         for place, (reference, has_alias) in self._places.items():
-            alias = "" if has_alias else f" AS {quoted(reference.parts[-1])}"
+            alias = "" if has_alias else f" AS {quoted(reference.parts[-1].partition(MARK)[0])}"
             edits |= dict.fromkeys(place, "")
             edits[place.start] = f" {by_reference[reference]}{alias} "
         return self._tokens.text(0, len(self._tokens), edits)

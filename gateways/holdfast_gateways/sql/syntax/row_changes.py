@@ -20,6 +20,7 @@ from holdfast_gateways.sql.syntax.tokens import (
     quoted,
     tokens_of,
 )
+from holdfast_gateways.sql.syntax.versions import MARK
 
 TARGET = "#target"
 """The name under which the query reads the changed table, with each row's `POSITION`."""
@@ -32,6 +33,8 @@ _ACTIONS = {
     _TARGET_ONLY: ("UPDATE", "DELETE"),
 }
 _NOT_IN_VALUES = ("WHERE", "RETURNING", "LIMIT")
+_EXACT = {"VARCHAR": r"\('[^']*'\)"} | dict.fromkeys(("INTEGER", "BIGINT"), r"\(-?\d{1,9}\)")
+"""Literals that need no cast for a type, which would double the time for a long list."""
 _QUERY_STARTS = ("SELECT", "WITH", "VALUES", "FROM", "PIVOT", "UNPIVOT", "(")
 
 
@@ -56,11 +59,9 @@ def inserted_rows(sql: str, schema: pa.Schema) -> tuple[str, pa.Schema]:
         types = [*map(sql_type, schema.types)]
         for row in tokens.items(start + 1, len(tokens)):
             for item, kind in zip(_values(tokens, row, len(types)), types, strict=True):
-                edits |= {
-                    at: "NULL" for at in item if tokens.words[item.start : item.stop] == ["DEFAULT"]
-                }
-                edits[item.start] = "CAST(" + edits.get(item.start, tokens.texts[item.start])
-                edits[item[-1]] = edits.get(item[-1], tokens.texts[item[-1]]) + f" AS {kind})"
+                text = _expression(tokens, item)
+                if not re.fullmatch(_EXACT.get(kind, "NULL"), text):
+                    edits |= dict.fromkeys(item, "") | {item.start: f"CAST({text} AS {kind})"}
     return tokens.text(start, len(tokens), edits), schema
 
 
@@ -75,7 +76,6 @@ def changed_rows(kind: str, sql: str, alias: str, schema: pa.Schema) -> str:
     """Returns the query of a DELETE, UPDATE or MERGE, from the SQL after its table's alias.
 
     Its columns are the `POSITION` of the table's row, `ACTION`, and the row to store, if any.
-    Values for a column of the null type are not cast.
     """
     tokens = tokens_of(sql)
     schema = pa.schema(zip(distinct_names(schema.names), schema.types, strict=True))
@@ -112,7 +112,7 @@ class _Merge:
         if tokens.word(0) != "USING" or not 1 < on < self._starts[0] - 1:
             raise InvalidArgument("write MERGE INTO TABLE_NAME USING SOURCE ON CONDITION WHEN ...")
         names = [at for at in tokens.outermost(1, on) if re.fullmatch(NAME, tokens.words[at])]
-        self._source = tokens.name(names[-1]) if names else "#source"
+        self._source = tokens.name(names[-1]).partition(MARK)[0] if names else "#source"
         if self._source.lower() == alias.lower():
             raise InvalidArgument(f"both sides of MERGE are named {alias!r}: give one an alias")
 
@@ -194,9 +194,7 @@ def _select(clauses: Sequence[_Clause], alias: str, schema: pa.Schema, rows: str
         for number, field in enumerate(schema):
             old = f"{quoted(alias)}.{quoted(field.name)}" if clause.action == "UPDATE" else "NULL"
             value = clause.values.get(field.name, old)
-            if not pa.types.is_null(field.type):
-                value = f"CAST({value} AS {sql_type(field.type)})"
-            yield f"c{number}: {value}"
+            yield f"c{number}: CAST({value} AS {sql_type(field.type)})"
 
     cases = (f"WHEN {it.condition} THEN {{{', '.join(fields(it))}}}" for it in clauses)
     # A column of the source, unlike NULL, keeps an aggregate from being accepted beside it.

@@ -10,12 +10,6 @@ from holdfast_gateways.sql.syntax.tokens import NAME, STRING, Edits, Tokens, quo
 
 MARK = "@#"
 """Separates a table's name from the index of its `Version`. No real table name contains "#"."""
-_AFTER_TABLE = re.compile(
-    "WHERE|JOIN|INNER|LEFT|RIGHT|FULL|CROSS|NATURAL|ON|USING|GROUP|HAVING|WINDOW|QUALIFY|ORDER|"
-    "LIMIT|OFFSET|UNION|EXCEPT|INTERSECT|SELECT|"
-    "ANTI|SEMI|ASOF|POSITIONAL|TABLESAMPLE|PIVOT|UNPIVOT|"
-    r"[^\w\"]?"
-)
 _UNIT = re.compile("(YEAR|MONTH|WEEK|DAY|HOUR|MINUTE|SECOND|MILLISECOND)S?")
 
 
@@ -41,8 +35,6 @@ def without_versions(tokens: Tokens) -> tuple[str, tuple[Version, ...]]:
         name = tokens.name(table)
         edits |= dict.fromkeys(range(table, end), "")
         edits[table] = quoted(f"{name}{MARK}{len(versions)}")
-        if _AFTER_TABLE.fullmatch(tokens.word(end)):
-            edits[table] += f" AS {quoted(name)}"
         versions.append(Version("TIME" in tokens.words[at], tokens.text(at + 3, end)))
     return tokens.edited(edits), tuple(versions)
 

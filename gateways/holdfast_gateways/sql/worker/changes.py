@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
-from itertools import compress
 
 import pyarrow as pa
 from pyiceberg import exceptions as iceberg
@@ -14,19 +12,17 @@ from pyiceberg.table.update import SetPropertiesUpdate
 
 from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name, table_name
-from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.syntax.row_changes import inserted_rows, with_types
 from holdfast_gateways.sql.syntax.statements import COLUMN_CHANGES, ROW_CHANGES, Statement
-from holdfast_gateways.sql.syntax.tokens import tokens_of
 from holdfast_gateways.sql.worker.altering import alter_columns
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.definitions import declared_schema, redefine
 from holdfast_gateways.sql.worker.exports import copy_to_file
+from holdfast_gateways.sql.worker.inserts import inserted_batches
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.restoring import restore
 from holdfast_gateways.sql.worker.row_changes import change_rows
-from holdfast_gateways.sql.worker.storing import check_fields, has_struct, storable_schema
+from holdfast_gateways.sql.worker.storing import storable_schema
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.corrections import table_of
@@ -73,67 +69,13 @@ def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Sc
         return Outcome(report.files_rewritten)
     if kind in ("insert", "overwrite"):
         transaction = scope.table(name.volume, name.identifier).transaction()
-        batches = (batch for row in rows for batch in _inserted(scope, statement, row))
+        batches = inserted_batches(scope, statement, rows)
         return _store(scope, transaction, batches, replaces=kind == "overwrite")
     with suppress(*[_NOTHING_TO_DO[kind]] if "optional" in statement.clauses else []):
         if kind in ("create", "create_as"):
             return Outcome(_create(scope, name, statement, rows[0]).rows)
         _change_catalog(Warehouse(scope.volume(name.volume)), name, statement)
     return Outcome(0)
-
-
-def insert_query(
-    scope: Scope, statement: Statement, values: Sequence[pa.Scalar] | None
-) -> tuple[Query, pa.Schema]:
-    """Returns the query of the rows that an INSERT stores, and the columns that they fill."""
-    name = table_name(scope, statement.target)
-    columns = arrow_schema(scope.table(name.volume, name.identifier).schema())
-    sql, columns = inserted_rows(statement.sql, columns)
-    query = Query(scope, replace(statement, sql=sql), values)
-    if sql[:6].upper() == "VALUES":
-        if values is not None:
-            _check_values(scope, statement, values, columns)
-        return query, columns
-    if values is not None:
-        _check_fit(query.described(), columns)
-    return Query(scope, replace(statement, sql=with_types(sql, columns)), values), columns
-
-
-def _check_fit(given: pa.Schema, columns: pa.Schema) -> None:
-    if len(given) != len(columns):
-        raise InvalidArgument(
-            f"INSERT fills {len(columns)} columns, and its query has {len(given)}"
-        )
-    for kind, column in zip(given.types, columns, strict=True):
-        check_fields(kind, column.type, column.name)
-
-
-def _check_values(
-    scope: Scope, statement: Statement, values: Sequence[pa.Scalar], columns: pa.Schema
-) -> None:
-    """Checks the fields of the structs in VALUES, each of which has a type of its own."""
-    tokens = tokens_of(statement.sql)
-    start = next(at for at in tokens.outermost(0, len(tokens)) if tokens.words[at] == "VALUES")
-    has_structs = [*map(has_struct, columns.types)]
-    nested = {
-        (tokens.text(item.start, item.stop), column)
-        for row in (tokens.items(start + 1, len(tokens)) if any(has_structs) else ())
-        for item, column in compress(
-            zip(tokens.items(row.start + 1, row.stop - 1), columns, strict=False), has_structs
-        )
-        if tokens.words[item.start] != "DEFAULT"
-    }
-    if nested:
-        texts, fields = zip(*nested, strict=True)
-        query = Query(scope, replace(statement, sql=f"SELECT {', '.join(texts)}"), values)
-        _check_fit(query.described(), pa.schema(fields))
-
-
-def _inserted(
-    scope: Scope, statement: Statement, values: Sequence[pa.Scalar]
-) -> Iterator[pa.RecordBatch]:
-    query, columns = insert_query(scope, statement, values)
-    return query.batches(columns)
 
 
 def ingest(
@@ -152,8 +94,7 @@ def ingest(
     transaction = _open(scope, name, schema, create, existing, {})
     if existing == "replace":
         redefine(transaction, schema, None)
-    replaces, must_be_new = existing == "replace", existing == "fail"
-    return _store(scope, transaction, rows, replaces, must_be_new, is_exact=True).rows
+    return _store(scope, transaction, rows, existing == "replace", existing == "fail").rows
 
 
 def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> None:
@@ -212,9 +153,8 @@ def _store(
     batches: Iterable[pa.RecordBatch],
     replaces: bool,
     must_be_new: bool = False,
-    is_exact: bool = False,
 ) -> Outcome:
-    with FileWriter(scope, transaction, is_exact) as writer:
+    with FileWriter(scope, transaction) as writer:
         writer.write(batches)
         files = writer.flush()
     if committed := commit(transaction, files, None if replaces else ()):

@@ -29,8 +29,6 @@ _CONSTRAINTS = ("CHECK", "CONSTRAINT", "FOREIGN", "PRIMARY", "UNIQUE")
 _ALLOWED = "CREATE TABLE takes names, types, NOT NULL and COMMENT"
 _ALLOWED_IF_ADDED = "ADD COLUMN appends a column of nulls: it takes a name, a type and COMMENT"
 _NOT_IF_ADDED = {"NOT": "NOT NULL", "FIRST": "FIRST", "AFTER": "AFTER", ".": "a nested field"}
-_UNSIGNED = {it: f"U{it}" for it in ("TINYINT", "SMALLINT", "INTEGER", "BIGINT")}
-_UNSIGNED["INT"] = "UINTEGER"
 _DECIMALS = dict.fromkeys(("DECIMAL", "NUMERIC", "DEC"), "DECIMAL(38, 10)")
 """Types without a precision. DuckDB's own default would round to three places."""
 _TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "HOUR": "hour"}
@@ -59,7 +57,7 @@ def declared_schema(scope: Scope, columns: str, is_added: bool = False) -> pa.Sc
 
 
 def _in_duckdb_types(tokens: Tokens) -> str:
-    """Rewrites the types of column definitions that Spark and MySQL spell differently."""
+    """Rewrites the types of column definitions that Spark spells differently."""
     edits: Edits = {}
     closers: list[str] = []
     for at, word in enumerate(tokens.words):
@@ -74,8 +72,6 @@ def _in_duckdb_types(tokens: Tokens) -> str:
             edits[at] = closers.pop()
         elif word == ":":
             edits[at] = " "
-        elif word in _UNSIGNED and following == "UNSIGNED":
-            edits |= {at: _UNSIGNED[word], at + 1: ""}
         elif word in _DECIMALS and following in ("", ",", ")", ">", "[", "NOT", "NULL", "COMMENT"):
             edits[at] = _DECIMALS[word]
     return tokens.edited(edits)

@@ -61,11 +61,10 @@ def explained(error: Exception, database: Database) -> errors.HoldfastError:
     if database.spill and database.spill.is_full:
         room = f"its room on disk (at most {limits.spill_bytes >> 20} MiB) is used up"
         return out_of_memory(limits, f", and {room}")
-    if isinstance(error, MemoryError | duckdb.OutOfMemoryException):
+    if isinstance(error, MemoryError) or str(error).startswith("Out of Memory Error"):
         why = "a part of it" if database.spill else "this gateway"
         return out_of_memory(limits, f", and {why} cannot spill to disk")
-    is_bug = isinstance(error, duckdb.InternalException | duckdb.FatalException)
-    if isinstance(error, duckdb.Error) and not is_bug:
+    if isinstance(error, duckdb.Error) and not str(error).startswith(("INTERNAL", "FATAL")):
         return errors.InvalidArgument(_message_of(error))
     for theirs, ours in _ERRORS.items():
         if isinstance(error, theirs):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import IO
 
 import pyarrow as pa
@@ -61,11 +61,7 @@ def _write_csv(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes]) -
     """Writes CSV with all text in quotes, so that a null differs from an empty string."""
     file.write(f"{','.join(map(quoted, schema.names))}\n".encode())
     cells = map(_cell, _columns(schema), schema.types)
-    count = 0
-    for lines in query.formatted("concat(" + ", ',', ".join(cells) + ", chr(10))"):
-        file.write(_joined(lines))
-        count += len(lines)
-    return count
+    return _write_lines(query, "concat(" + ", ',', ".join(cells) + ")", file.write)
 
 
 def _columns(schema: pa.Schema) -> list[str]:
@@ -84,20 +80,22 @@ def _cell(column: str, kind: pa.DataType) -> str:
 
 def _write_json(scope: Scope, query: Query, schema: pa.Schema, file: IO[bytes]) -> int:
     pairs = map("{}, {}".format, map(literal, schema.names), _columns(schema))
-    count = 0
-    for lines in query.formatted(f"CAST(json_object({', '.join(pairs)}) AS TEXT) || chr(10)"):
-        text = _joined(lines)
+
+    def write(text: bytes) -> None:
         if b"NaN" in text or b"Infinity" in text:  # JSON has no such numbers.
             text = _NOT_FINITE.sub(lambda found: found[1] or _AS_STRING[found[0]], text)
         file.write(text)
+
+    return _write_lines(query, f"CAST(json_object({', '.join(pairs)}) AS TEXT)", write)
+
+
+def _write_lines(query: Query, line: str, write: Callable[[bytes], object]) -> int:
+    count = 0
+    for lines in query.formatted(f"{line} || chr(10)"):
+        joined = pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "")
+        write(bytes(joined[0].as_buffer()))
         count += len(lines)
     return count
-
-
-def _joined(lines: pa.Array) -> bytes:
-    return bytes(
-        pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "")[0].as_buffer()
-    )
 
 
 _WRITERS = {"parquet": _write_parquet, "csv": _write_csv, "jsonl": _write_json, "json": _write_json}

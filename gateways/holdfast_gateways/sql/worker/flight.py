@@ -30,7 +30,8 @@ from holdfast_gateways.sql.sources.source import Share
 from holdfast_gateways.sql.syntax.statements import ROW_CHANGES, Statement, parse
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.worker.browsing import BROWSING
-from holdfast_gateways.sql.worker.changes import ingest, insert_query, run_change
+from holdfast_gateways.sql.worker.changes import ingest, run_change
+from holdfast_gateways.sql.worker.inserts import insert_query
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.row_changes import Target
 from holdfast_kvstore.runtime.randomness import RANDOM
@@ -282,7 +283,7 @@ class FlightCall:
             name = table_name(scope, statement.target)
             query = Target(scope, scope.table(name.volume, name.identifier)).query(statement, None)
         elif statement.kind in ("insert", "overwrite"):
-            query, _ = insert_query(scope, statement, None)
+            query = Query(scope, insert_query(scope, statement)[0], None)
         elif statement.kind == "query" or statement.parameter_count:
             query = Query(scope, statement, None)
         else:

@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from multiprocessing.connection import Connection
 
-import duckdb
-
 from holdfast import Cluster, on_behalf_of
+from holdfast.errors import Internal
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.config import Upstream
 from holdfast_gateways.sql.engine.database import Database
@@ -53,19 +52,17 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
                     clients.lease(job.tenant, job.key) as client,
                     Scope(client.cluster, job, database) as scope,
                 ):
-                    if not job.is_probed:
-                        require_sound_pyiceberg()
-                        job = replace(job, is_probed=True)
+                    require_sound_pyiceberg()
                     call = FlightCall(scope)
                     for reply in call.run(_requests(connection)):
                         send(connection, MESSAGE, reply.SerializeToString())
                 outcome = {"scanned_bytes": scope.scanned_bytes}
             except Exception as error:
-                outcome = {"error": to_wire(explained(error, database))}
-                if isinstance(error, duckdb.InternalException | duckdb.FatalException):
+                outcome = {"error": to_wire(failure := explained(error, database))}
+                if isinstance(failure, Internal):
                     database.reopen()
             database.end_call()
-            outcome |= {"committed": [*committed], "is_probed": job.is_probed}
+            outcome |= {"committed": [*committed]}
             send(connection, DONE, json.dumps(outcome).encode())
     except (EOFError, ConnectionError):
         os._exit(0)

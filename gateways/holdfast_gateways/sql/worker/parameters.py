@@ -7,8 +7,9 @@ from collections.abc import Mapping, Sequence
 
 import pyarrow as pa
 
+from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.engine.session import Session
-from holdfast_gateways.sql.engine.types import plain_type
+from holdfast_gateways.sql.engine.types import plain_type, sql_type
 from holdfast_gateways.sql.syntax.tokens import PARAMETER, literal, tokens_of
 
 Constants = Mapping[int, str]
@@ -16,11 +17,13 @@ Constants = Mapping[int, str]
 _DOUBLE = re.compile(r"^CAST\(('.*') AS DOUBLE\)$")
 
 
-def constants_of(session: Session, values: Sequence[pa.Scalar]) -> Constants:
+def constants_of(session: Session, values: Sequence[pa.Scalar], count: int) -> Constants:
     """Returns literals where they are exact, and else references to a variable of the session.
 
     A literal takes the type that it meets, so a text compares with a date.
     """
+    if len(values) != count:
+        raise InvalidArgument(f"the statement has {count} parameters, and got {len(values)}")
     constants = {number: _literal(value) for number, value in enumerate(values, 1)}
     if others := {f"p{at}": values[at - 1] for at, text in constants.items() if not text}:
         row = pa.record_batch({name: pa.repeat(value, 1) for name, value in others.items()})
@@ -38,6 +41,10 @@ def _literal(value: pa.Scalar) -> str:
         return f"({literal(value.as_py())})"
     if value.is_valid and kind == pa.float64():
         return f"CAST('{value.as_py()!r}' AS DOUBLE)"
+    if value.is_valid and (
+        kind == pa.date32() or str(kind).startswith(("timestamp[us", "decimal128"))
+    ):
+        return f"CAST({literal(value.cast(pa.string()).as_py())} AS {sql_type(kind)})"
     is_exact = pa.types.is_integer(kind) or pa.types.is_boolean(kind)
     return f"({value.as_py()})" if value.is_valid and is_exact else ""
 

@@ -119,7 +119,7 @@ def _bounds(condition: Node, columns: Sequence[str]) -> set[Bound]:
 
 def _is_day_of_instant(operand: Node) -> bool:
     return operand["type"] == "OPERATOR_CAST" and (
-        (operand["children"][0]["return_type"]["id"], operand["return_type"]["id"])
+        (_return_type(operand["children"][0])["id"], operand["return_type"]["id"])
         == (_INSTANT, "DATE")
     )
 
@@ -167,6 +167,26 @@ def is_divisible(plan: Node) -> bool:
     return not is_sampled and all(
         it["type"] in _ROW_BY_ROW or _is_no_limit(it) for it in _operators(plan)
     )
+
+
+def dropped_fields(plan: Node) -> Iterator[str]:
+    """Yields the fields of structs that a plan's casts leave out."""
+    casts = (it for it in walk(plan) if it.get("type") == "OPERATOR_CAST" and "children" in it)
+    pairs = [(_return_type(it["children"][0]), it["return_type"]) for it in casts]
+    while pairs:
+        given, wanted = map(_inner_types, pairs.pop())
+        pairs += [(given[name], wanted[name]) for name in given.keys() & wanted.keys()]
+        yield from (name for name in given if wanted and name and name not in wanted)
+
+
+def _return_type(expression: Node) -> Node:
+    return expression.get("return_type") or expression["value"]["type"]
+
+
+def _inner_types(kind: Node) -> dict[str, Node]:
+    details = kind.get("type_info", {})
+    fields = {it["first"].lower(): it["second"] for it in details.get("child_types", ())}
+    return {"": details["child_type"]} if "child_type" in details else fields
 
 
 def parameter_types(plan: Node) -> dict[int, pa.DataType]:

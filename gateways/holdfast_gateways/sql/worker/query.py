@@ -56,11 +56,11 @@ class Query:
         share: Share | None = None,
         target: Source | None = None,
     ) -> None:
-        if values is not None and len(values) != (count := statement.parameter_count):
-            raise InvalidArgument(f"the statement has {count} parameters, and got {len(values)}")
         self._scope, self._session, self._statement = scope, scope.session, statement
         self._values, self._share, self._target = values, share, target
-        self._constants = constants_of(self._session, values or ())
+        self._constants = (
+            {} if values is None else constants_of(self._session, values, statement.parameter_count)
+        )
         explain = _EXPLAIN.match(statement.sql)
         self._explain = f"{explain[0]} " if explain else ""
         sql = with_constants(statement.sql[explain.end() if explain else 0 :], self._constants)
@@ -158,7 +158,9 @@ class Query:
         sql = self._parsed.with_tables(map(quoted, views))
         if not self._explain:
             return self._session.relation(sql)
-        plan = pa.record_batch([*zip(*self._session.rows(self._explain + sql), strict=True)], _PLAN)
+        plan = pa.record_batch(
+            [*zip(*self._session.execute(self._explain + sql), strict=True)], _PLAN
+        )
         return self._session.relation(f"FROM {self._session.stream(_PLAN, lambda: [plan])}")
 
     def schema(self) -> pa.Schema:
@@ -180,6 +182,14 @@ class Query:
             if not self._parsed.has_pivot:
                 return fractions.with_doubles(result, self._schema_of(self._session.relation(sql)))
         return result
+
+    def storing(self, columns: pa.Schema) -> Query:
+        """Returns itself, unless a cast to one of a table's columns would drop a struct's field."""
+        if "struct<" in "".join(map(str, columns.types)):
+            plan = self._session.plan(self._on_empty_tables(), is_optimized=False)
+            for name in plans.dropped_fields(plan):
+                raise InvalidArgument(f"the table's struct has no field {name!r}: leave it out")
+        return self
 
     def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
         """Yields the rows. `schema` is the query's, or the one for clients."""

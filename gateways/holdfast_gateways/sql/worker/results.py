@@ -15,16 +15,10 @@ from holdfast_gateways.sql.sources.source import BATCH_ROWS
 from holdfast_gateways.sql.syntax.tokens import tokens_of
 
 _AS_WRITTEN = {
-    "|".join((AS_TEXT, TRY_AS_TEXT, AS_BYTES)): "",
+    f"{AS_TEXT}|{TRY_AS_TEXT}|{AS_BYTES}": "",
     " // ": " / ",
     r"count_star\(\)": "count(*)",
     r"""\(?getvariable\('#\d+'\)\)?\.p(\d+)""": r"$\1",
-}
-_KIND_OF_ERROR = re.compile(r"(Out of Memory|INTERNAL|FATAL) Error: ")
-_EXCEPTIONS = {
-    "Out of Memory": duckdb.OutOfMemoryException,
-    "INTERNAL": duckdb.InternalException,
-    "FATAL": duckdb.FatalException,
 }
 
 
@@ -59,5 +53,4 @@ def batches_of(relation: duckdb.DuckDBPyRelation, schema: pa.Schema) -> Iterator
             for batch in reader:
                 yield conformed(batch, schema)
     except OSError as error:  # Arrow's stream keeps only the text of DuckDB's exception.
-        found = _KIND_OF_ERROR.match(str(error))
-        raise (_EXCEPTIONS[found[1]] if found else duckdb.Error)(str(error)) from None
+        raise duckdb.Error(str(error)) from None

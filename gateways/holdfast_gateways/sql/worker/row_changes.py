@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
-import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -28,7 +26,6 @@ from holdfast_gateways.sql.syntax.row_changes import ACTION, changed_rows
 from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.query import Query
-from holdfast_gateways.sql.worker.storing import check_fields, has_struct
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_kvstore.runtime.backoff import Backoff
 
@@ -55,9 +52,9 @@ def change_rows(
     """Runs a DELETE, UPDATE or MERGE, and repeats it on the new version after a conflict."""
     for table in attempts(scope, name):
         target, transaction, count = Target(scope, table), table.transaction(), 0
-        query, is_upsert = target.query(statement, values), False
+        query, is_upsert = target.query(statement, values).storing(target.schema), False
         schema = query.schema()
-        names = [FILE, ROW, ACTION, *table.schema().as_arrow().names][: len(schema)]
+        names = [FILE, ROW, ACTION, *target.schema.names][: len(schema)]
         with FileWriter(scope, transaction) as writer:
             for batch in query.batches(schema):
                 count += _apply(batch.rename_columns(names), target, writer)
@@ -93,24 +90,15 @@ class Target:
 
     def __init__(self, scope: Scope, table: Table) -> None:
         self._scope, self._reader = scope, TableReader(scope, table.scan(), table.schema(), None)
+        self.schema = self._reader.arrow
         self._tasks: list[FileScanTask] = []
         self._marked: dict[int, NDArray[np.bool_]] = {}
         self._seen: dict[int, NDArray[np.bool_]] = {}
 
     def query(self, statement: Statement, values: Sequence[pa.Scalar] | None) -> Query:
         """Returns the query of the rows that a statement changes in this table."""
-        schema = self._reader.arrow
-        sql = changed_rows(statement.kind, statement.sql, statement.alias, schema)
-        source = Source(pa.schema([*schema, *POSITION]), self._rows)
-        if values is not None and statement.kind != "delete" and any(map(has_struct, schema.types)):
-            bare = pa.schema(
-                it.with_type(pa.null()) if has_struct(it.type) else it for it in schema
-            )
-            uncast = changed_rows(statement.kind, statement.sql, statement.alias, bare)
-            with suppress(duckdb.Error):  # Without casts, two clauses may have no common type.
-                query = Query(self._scope, replace(statement, sql=uncast), values, target=source)
-                for given, it in zip(query.described().types[-len(schema) :], schema, strict=True):
-                    check_fields(given, it.type, it.name)
+        sql = changed_rows(statement.kind, statement.sql, statement.alias, self.schema)
+        source = Source(pa.schema([*self.schema, *POSITION]), self._rows)
         return Query(self._scope, replace(statement, sql=sql), values, target=source)
 
     def _rows(self, scan: Scan) -> str:

@@ -1,4 +1,4 @@
-"""The types in which a table stores Arrow's values, and conversions that change no value."""
+"""The types in which a table stores Arrow's values, and the conversions to them."""
 
 from __future__ import annotations
 
@@ -65,12 +65,12 @@ def _storable(column: str, null_type: pa.DataType | None, kind: pa.DataType) -> 
     return _WIDENED.get(kind, kind)
 
 
-def stored(values: pa.Array, kind: pa.DataType, path: str, is_exact: bool) -> pa.Array:
+def stored(values: pa.Array, kind: pa.DataType, path: str) -> pa.Array:
     """Converts a column to a table's type. Raises InvalidArgument if a value would change.
 
-    Fields of structs are matched by name. Unless `is_exact`, times may lose their nanoseconds.
+    Fields of structs are matched by name. Times and floats are rounded to the column's precision.
     """
-    given, inner = values.type, partial(stored, path=path, is_exact=is_exact)
+    given, inner = values.type, partial(stored, path=path)
     if given == kind:
         return values
     if values.null_count == len(values):
@@ -103,7 +103,7 @@ def stored(values: pa.Array, kind: pa.DataType, path: str, is_exact: bool) -> pa
         items = inner(values.flatten(), kind.value_type)
         return pa.LargeListArray.from_arrays(np.append(0, ends), items, kind, mask=mask)
     try:
-        return _converted(values, kind, is_exact)
+        return _converted(values, kind)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
         raise InvalidArgument(
             f"column {path!r} cannot be stored as {plain_type(kind)} without a loss ({error}): "
@@ -111,21 +111,23 @@ def stored(values: pa.Array, kind: pa.DataType, path: str, is_exact: bool) -> pa
         ) from None
 
 
-def _converted(values: pa.Array, kind: pa.DataType, is_exact: bool) -> pa.Array:
+def _converted(values: pa.Array, kind: pa.DataType) -> pa.Array:
     given = values.type
     if types.is_duration(given) and kind == pa.int64():
-        return values.cast(pa.duration("us")).cast(kind)
+        return values.cast(pa.duration("us"), safe=given.unit != "ns").cast(kind)
     if types.is_integer(given) and types.is_decimal(kind):  # Arrow wants room for any integer.
         return values.cast(pa.decimal128(20, 0)).cast(kind)
     options = pc.CastOptions(kind)
-    options.allow_time_truncate = not is_exact and kind != pa.date32()
+    options.allow_time_truncate = kind != pa.date32()
     result = pc.cast(values, options=options)
-    if not is_exact or {plain_type(given), plain_type(kind)} & {pa.string(), pa.binary()}:
+    if {plain_type(given), plain_type(kind)} & {pa.string(), pa.binary()}:
         return result
     if types.is_temporal(given) != types.is_temporal(kind) or types.is_duration(given):
         raise pa.ArrowTypeError(f"it has the type {given}")
     # Arrow silently rounds floats, drops the time of a day, and makes any number a boolean.
-    if given in (pa.float32(), pa.float64()) or kind in (pa.date32(), pa.bool_()):
+    if types.is_floating(given) and types.is_floating(kind):
+        differs = pc.and_(pc.is_inf(result), pc.is_finite(values))
+    elif given in (pa.float32(), pa.float64()) or kind in (pa.date32(), pa.bool_()):
         back = (result.cast(pa.string()) if types.is_decimal(kind) else result).cast(given)
         differs = pc.and_(pc.not_equal(back, values), pc.equal(values, values))
     elif types.is_decimal(given) and types.is_floating(kind):
@@ -137,25 +139,3 @@ def _converted(values: pa.Array, kind: pa.DataType, is_exact: bool) -> pa.Array:
     if pc.any(differs).as_py():
         raise pa.ArrowInvalid(f"{values.filter(differs)[0]} would change")
     return result
-
-
-def has_struct(kind: pa.DataType) -> bool:
-    """Returns whether a type is a struct, or a list or map of structs."""
-    return "struct<" in str(kind)
-
-
-def check_fields(given: pa.DataType, kind: pa.DataType, path: str) -> None:
-    """Raises if a struct has a field that the table's lacks, because DuckDB's cast drops it."""
-    if types.is_struct(given) and types.is_struct(kind):
-        known = {it.name.lower(): it.type for it in kind}
-        if given.names == [f"c{at}" for at in range(len(kind))]:  # A row is cast by position.
-            known = {f"c{at}": it.type for at, it in enumerate(kind)} | known
-        for field in given:
-            if field.name.lower() not in known:
-                raise InvalidArgument(f"the table's column {path!r} has no field {field.name!r}")
-            check_fields(field.type, known[field.name.lower()], f"{path}.{field.name}")
-    elif types.is_map(given) and types.is_map(kind):
-        check_fields(given.key_type, kind.key_type, path)
-        check_fields(given.item_type, kind.item_type, path)
-    elif types.is_list(given) and types.is_list(kind):
-        check_fields(given.value_type, kind.value_type, path)

@@ -24,15 +24,12 @@ _FILE_BYTES = 128 << 20
 
 
 class FileWriter:
-    """Writes data files, matching columns by name. If its `with` block raises, it deletes them.
+    """Writes data files, matching columns by name. If its `with` block raises, it deletes them."""
 
-    `is_exact` is for rows from outside SQL, whose values must be stored exactly as they are.
-    """
-
-    def __init__(self, scope: Scope, transaction: Transaction, is_exact: bool = False) -> None:
+    def __init__(self, scope: Scope, transaction: Transaction) -> None:
         io = table_of(transaction).io
         assert isinstance(io, VolumeFileIO)
-        self._metadata, self._io, self._is_exact = transaction.table_metadata, io, is_exact
+        self._metadata, self._io = transaction.table_metadata, io
         self._schema = schema_to_pyarrow(self._metadata.schema(), {}, False)
         self._file_bytes = min(_FILE_BYTES, scope.limits.memory_bytes // 16)
         self._held: list[pa.RecordBatch] = []
@@ -51,7 +48,7 @@ class FileWriter:
             if unknown := set(batch.schema.names) - set(self._schema.names):
                 raise InvalidArgument(f"the table has no column {min(unknown)!r}")
             if batch.num_rows:
-                columns = [_column(batch, field, self._is_exact) for field in self._schema]
+                columns = [_column(batch, field) for field in self._schema]
                 self._held.append(pa.record_batch(columns, self._schema))
                 self._held_bytes += self._held[-1].nbytes
             if self._held_bytes >= self._file_bytes:
@@ -82,9 +79,9 @@ class FileWriter:
         self._files = []
 
 
-def _column(batch: pa.RecordBatch, field: pa.Field, is_exact: bool) -> pa.Array:
+def _column(batch: pa.RecordBatch, field: pa.Field) -> pa.Array:
     values = batch[field.name] if field.name in batch.schema.names else pa.nulls(batch.num_rows)
-    values = stored(values, field.type, field.name, is_exact)
+    values = stored(values, field.type, field.name)
     if values.null_count and not field.nullable:
         raise InvalidArgument(f"column {field.name!r} is NOT NULL, and a row has no value for it")
     return values
