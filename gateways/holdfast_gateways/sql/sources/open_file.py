@@ -57,15 +57,13 @@ class OpenFile:
 
     def _fetch(self, offsets: list[int]) -> dict[int, bytes]:
         first, last = offsets[0], min(offsets[-1] + _CHUNK_BYTES, self.size)
-        data = np.empty(last - first, np.uint8).data
+        cache, data = self._scope.database.chunks, np.empty(last - first, np.uint8).data
         with self._scope.callback():
             count = self._pinned.read_into(data, first)
         assert count == len(data)
         chunks = {at: bytes(data[at - first :][:_CHUNK_BYTES]) for at in offsets}
         for at, chunk in chunks.items():
-            self._scope.database.chunks.put(
-                (self._content_id, at), chunk, len(chunk) + _ENTRY_BYTES
-            )
+            cache.put((self._content_id, at), chunk, len(chunk) + _ENTRY_BYTES)
         return chunks
 
     def stream(self, buffer_bytes: int = 1 << 20) -> io.BufferedReader:
@@ -87,9 +85,7 @@ class _Cursor(io.RawIOBase):
         return self._position
 
     def readinto(self, buffer: Any) -> int:
-        count = 0
-        for piece in self._file.pieces(self._position, self._position + len(buffer)):
-            buffer[count : count + len(piece)] = piece
-            count += len(piece)
-        self._position += count
-        return count
+        data = self._file.read(self._position, len(buffer))
+        buffer[: len(data)] = data
+        self._position += len(data)
+        return len(data)

@@ -60,7 +60,7 @@ def inserted_rows(sql: str, schema: pa.Schema) -> tuple[str, pa.Schema]:
         for row in tokens.items(start + 1, len(tokens)):
             for item, kind in zip(_values(tokens, row, len(types)), types, strict=True):
                 text = _expression(tokens, item)
-                if not re.fullmatch(_EXACT.get(kind, "NULL"), text):
+                if not re.fullmatch(_EXACT.get(kind, r"\(NULL\)"), text):
                     edits |= dict.fromkeys(item, "") | {item.start: f"CAST({text} AS {kind})"}
     return tokens.text(start, len(tokens), edits), schema
 
