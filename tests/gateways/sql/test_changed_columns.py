@@ -149,10 +149,12 @@ def test_no_change_drops_a_field_of_a_struct(sql):
     sql("INSERT INTO t VALUES (1, {A: 1}), (2, DEFAULT), (?, (3, [{b: 4}]))", 3)
     merge = "MERGE INTO t USING (SELECT 9 AS n, {a: 1, z: 2} AS s) x ON t.n = x.n WHEN MATCHED"
     for change in (
-        "UPDATE t SET s = {a: 1, l: [{z: 2}]}",
+        "UPDATE t SET s = {a: 1, l: [{b: 1, z: 2}]}",
         f"{merge} THEN UPDATE SET n = 0 WHEN NOT MATCHED THEN INSERT *",
     ):
         with pytest.raises(InvalidArgument, match="has no field 'z'"):
             sql(change)
+    with pytest.raises(InvalidArgument, match=r"matching member.*STRUCT\(z "):
+        sql("UPDATE t SET s = {a: 1, l: [{z: 2}]}")
     sql("UPDATE t SET s = {a: '7'} WHERE n = 1")
     assert sql("SELECT s.a FROM t ORDER BY n") == [(7,), (None,), (3,)]
