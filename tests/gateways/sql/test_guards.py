@@ -85,7 +85,7 @@ def test_the_engine_is_locked_without_the_checks_of_statements(tmp_path):
     (local := tmp_path / "own.csv").write_text("a\nlocal\n")
     database = Database(QueryLimits(spill_directory=str(tmp_path)))
     earlier = database.inputs.add(
-        SimpleNamespace(url="a", version=1, size=2, read=lambda *_: b"a\n")
+        SimpleNamespace(url="a", version=("a", "1"), size=2, read=lambda *_: b"a\n")
     )
     database.end_call()
     with socket.create_server(("127.0.0.1", 0)) as server, database.connection as engine:

@@ -78,7 +78,7 @@ def test_a_sort_and_an_aggregate(small, library):
 def test_long_documents_are_joined_into_a_table_once(small, library, volume):
     count = 2 * MEMORY_BYTES // 8192
     query = (
-        f"SELECT value AS n, repeat(lpad(value::text, 32), 256) AS s FROM range({count}) r(value)"
+        f"SELECT value AS n, repeat(lpad(value::text, 32, ' '), 256) AS s FROM range({count}) r(value)"
     )
     options = {"volume": volume.name, "gateway": small.url}
     put_parquet(volume, "ids.parquet", {"n": [it * 7919 % count for it in range(count)]})

@@ -74,7 +74,7 @@ class Input(Protocol):
     """A file that a call has opened with its caller's key."""
 
     url: str
-    version: tuple[str, object]
+    version: tuple[str, str]
     size: int
 
     def read(self, start: int, length: int) -> bytes: ...

@@ -11,7 +11,7 @@ import re
 import pyarrow as pa
 
 from holdfast_gateways.sql.engine.types import plain_type
-from holdfast_gateways.sql.syntax.tokens import NUMBER, tokens_of
+from holdfast_gateways.sql.syntax.tokens import NUMBER, Edits, tokens_of
 
 _DOUBLE_DIGITS = 15
 _EXACT = re.compile(r"[\d.]+")
@@ -32,7 +32,7 @@ def may_have_literals(sql: str, result: pa.Schema) -> bool:
 def with_only_literals(sql: str) -> str:
     """Returns the query with doubles for its casts to decimals, and for the literals that a double
     would round."""
-    tokens, edits = tokens_of(sql), {}
+    tokens, edits = tokens_of(sql), Edits()
     for at in tokens.find(r"(AS|::) (DECIMAL|NUMERIC|DEC|U?HUGEINT|INT128)"):
         end = tokens.partner[at + 2] if tokens.word(at + 2) == "(" else at + 1
         edits |= dict.fromkeys(range(at + 2, end + 1), "") | {at + 1: "DOUBLE"}
