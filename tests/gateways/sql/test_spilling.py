@@ -77,9 +77,7 @@ def test_a_sort_and_an_aggregate(small, library):
 @pytest.mark.full
 def test_long_documents_are_joined_into_a_table_once(small, library, volume):
     count = 2 * MEMORY_BYTES // 8192
-    query = (
-        f"SELECT value AS n, repeat(lpad(value::text, 32, ' '), 256) AS s FROM range({count}) r(value)"
-    )
+    query = f"SELECT n, repeat(lpad(n::text, 32, ' '), 256) AS s FROM range({count}) r(n)"
     options = {"volume": volume.name, "gateway": small.url}
     put_parquet(volume, "ids.parquet", {"n": [it * 7919 % count for it in range(count)]})
     library.sql("CREATE TABLE t (n BIGINT, s TEXT)", **options)
@@ -152,3 +150,10 @@ def test_the_room_on_disk_is_limited(served, library, tmp_path):
             pytest.raises(QuotaExceeded, match=f"{reason}.*Spark or Daft"),
         ):
             library.sql(f"SELECT * FROM {WIDE} ORDER BY s", gateway=small.url)
+
+
+@pytest.mark.full
+def test_long_documents_pass_through_the_default_memory(gateway, library, volume):
+    rows = "SELECT n, repeat(md5(n::text), 3200) AS s FROM range(17000) r(n)"
+    created = library.sql(f"CREATE TABLE t AS {rows}", volume=volume.name, gateway=gateway.url)
+    assert created[0][0].as_py() == 17_000

@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import product, starmap
 from typing import Any
 
 import duckdb
@@ -17,8 +18,6 @@ from holdfast_gateways.sql.engine.spill_files import SpillFiles
 from holdfast_gateways.sql.protocol import QueryLimits
 from holdfast_kvstore.runtime.lru import LruCache
 
-AS_TEXT, TRY_AS_TEXT, AS_BYTES = '"#text"', '"#text or null"', '"#bytes"'
-"""Macros that convert between bytes and text as UTF-8. DuckDB's casts use backslash escapes."""
 _SETTINGS = {
     "autoinstall_known_extensions": False,
     "autoload_known_extensions": False,
@@ -30,6 +29,10 @@ _SETTINGS = {
     "preserve_identifier_case": "lowercase",
     "max_expression_depth": 10_000,
 }
+_DECODERS = {"CAST": "decode", "TRY_CAST": '"#valid"'}
+_FROM_BYTES = """CREATE MACRO "#{0[0]} {1}"(x) AS CASE WHEN typeof(x) = 'BLOB'
+    THEN {0[0]}({0[1]}(TRY_CAST(x AS BLOB)) AS {1}) ELSE {0[0]}(x AS {1}) END;"""
+"""A macro such as "#CAST TEXT" reads bytes as UTF-8. DuckDB's cast would escape some of them."""
 _PREAMBLE = rf"""
     SET GLOBAL TimeZone = 'UTC';
     SET GLOBAL Calendar = 'gregorian';
@@ -37,22 +40,17 @@ _PREAMBLE = rf"""
     SET GLOBAL parquet_metadata_cache = true;
     SET GLOBAL parquet_can_have_nan = true;
     SET GLOBAL enable_geoparquet_conversion = false;
-    CREATE MACRO {AS_TEXT}(x) AS CASE WHEN typeof(x) = 'BLOB'
-        THEN decode(TRY_CAST(x AS BLOB)) ELSE CAST(x AS TEXT) END;
     CREATE MACRO "#valid"(x) AS
         CASE WHEN decode(x, 'ignore') = decode(x, 'replace') THEN decode(x, 'ignore') END;
-    CREATE MACRO {TRY_AS_TEXT}(x) AS CASE WHEN typeof(x) = 'BLOB'
-        THEN "#valid"(TRY_CAST(x AS BLOB)) ELSE CAST(x AS TEXT) END;
-    CREATE MACRO {AS_BYTES}(x) AS CASE WHEN typeof(x) IN ('VARCHAR', 'JSON')
+    {"".join(starmap(_FROM_BYTES.format, product(_DECODERS.items(), ("TEXT", "JSON"))))}
+    CREATE MACRO "#CAST BLOB"(x) AS CASE WHEN typeof(x) IN ('VARCHAR', 'JSON')
         THEN encode(CAST(x AS TEXT)) ELSE CAST(x AS BLOB) END;
     CREATE MACRO "#pointer"(path) AS
         '/' || replace(replace(replace(path, '~', '~0'), '/', '~1'), '.', '/');
-    CREATE MACRO json_get(document, path) AS CASE
-        WHEN NOT json_valid({TRY_AS_TEXT}(document)) THEN NULL
-        ELSE json_extract_string({TRY_AS_TEXT}(document), CASE
-            WHEN regexp_matches(path, '^\$([.\[]|$)') THEN path
-            WHEN regexp_matches(path, '\[\d+\]|^"|\."') THEN '$.' || path
-            ELSE "#pointer"(path) END) END;
+    CREATE MACRO json_get(document, path) AS json_extract_string("#TRY_CAST JSON"(document), CASE
+        WHEN regexp_matches(path, '^\$([.\[]|$)') THEN path
+        WHEN regexp_matches(path, '\[\d+\]|^"|\."') THEN '$.' || path
+        ELSE "#pointer"(path) END);
     SET allowed_directories = ['input://', 'spill://'];
     SET allowed_configs = ['disabled_optimizers'];
     SET enable_external_access = false;

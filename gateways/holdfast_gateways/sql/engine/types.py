@@ -10,7 +10,7 @@ import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
 from holdfast.errors import Unsupported
-from holdfast_gateways.sql.syntax.tokens import quoted
+from holdfast_gateways.sql.syntax.tokens import distinct_names, quoted
 
 _AS_TEXT = ("bignum", "bit", "enum", "geometry", "time with time zone", "union", "variant")
 _RESULT_TYPES = {
@@ -57,11 +57,21 @@ def client_schema(schema: pa.Schema) -> pa.Schema:
     return pa.schema([(it.name, plain_type(it.type, lambda t: leaf.get(t, t))) for it in schema])
 
 
-def conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """Casts the columns to those of `schema`, by position. Raises ArrowInvalid for lost values."""
-    pairs = zip(batch.columns, schema.types, strict=True)
-    columns = [column if column.type == kind else column.cast(kind) for column, kind in pairs]
-    return pa.RecordBatch.from_arrays(columns, schema=schema)
+def renamed(kind: pa.DataType) -> pa.DataType:
+    """Numbers the fields of structs whose names are empty, or differ from another only in case."""
+    if pa.types.is_map(kind):
+        return pa.map_(renamed(kind.key_type), renamed(kind.item_type))
+    if not pa.types.is_struct(kind):
+        return pa.list_(renamed(kind.value_type)) if pa.types.is_list(kind) else kind
+    return pa.struct(
+        zip(distinct_names(kind.names), (renamed(it.type) for it in kind), strict=True)
+    )
+
+
+def conformed(column: pa.Array, before: pa.DataType, after: pa.DataType) -> pa.Array:
+    """Casts a column to `before`, and gives the fields of its structs the names in `after`."""
+    column = column if column.type == before else column.cast(before)
+    return column if before == after else column.view(after)
 
 
 def sql_type(kind: pa.DataType, uuid: str = "UUID") -> str:
@@ -69,7 +79,7 @@ def sql_type(kind: pa.DataType, uuid: str = "UUID") -> str:
     if pa.types.is_map(kind):
         return f"MAP({sql_type(kind.key_type, uuid)}, {sql_type(kind.item_type, uuid)})"
     if pa.types.is_struct(kind):
-        fields = (f"{quoted(it.name)} {sql_type(it.type, uuid)}" for it in kind)
+        fields = (f"{quoted(it.name)} {sql_type(it.type, uuid)}" for it in renamed(kind))
         return f"STRUCT({', '.join(fields)})"
     if pa.types.is_list(kind):
         return f"{sql_type(kind.value_type, uuid)}[]"

@@ -6,7 +6,6 @@ filled with nulls. pyiceberg reads the others, such as those with position delet
 
 from __future__ import annotations
 
-import secrets
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -16,7 +15,7 @@ from itertools import starmap
 import numpy as np
 import pyarrow as pa
 from pyiceberg import expressions
-from pyiceberg.expressions.visitors import bind
+from pyiceberg.expressions.visitors import inclusive_projection, strict_projection
 from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
 from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent, ManifestFile
 from pyiceberg.schema import Schema
@@ -45,8 +44,6 @@ from holdfast_gateways.tables.corrections import Planner, deleted_positions, rea
 
 Names = tuple[str, ...]
 _FIELD_ID = b"PARQUET:field_id"
-_UNIQUE = secrets.token_hex(8)
-"""A random suffix that makes a column name differ from every name in a file."""
 _PREDICATES = {
     "<": expressions.LessThan,
     "<=": expressions.LessThanOrEqual,
@@ -106,9 +103,12 @@ class TableReader:
         # Prune only if the scan uses the current schema. pyiceberg resolves a filter's names in
         # that schema, and a name may have meant another column in an older one.
         for column, operator, value in bounds if current == self._schema else ():
-            with suppress(TypeError, ValueError):  # Iceberg has no such comparison.
+            # Iceberg may lack the comparison, or overflow as it finds the partitions for it.
+            with suppress(TypeError, ValueError, OverflowError):
                 predicate = _PREDICATES[operator](column, value)
-                bind(current, predicate, True)
+                for spec in scan.table_metadata.partition_specs:
+                    inclusive_projection(current, spec)(predicate)
+                    strict_projection(current, spec)(predicate)
                 if "." not in column:  # Iceberg would take it for a nested field.
                     scan = scan.filter(predicate)
         manifests = manifests_of(snapshot, scan.io) if (snapshot := scan.snapshot()) else []
@@ -178,7 +178,7 @@ class TableReader:
                 has_value = field.initial_default is not None
                 if None in stored or has_value or spec.fields_by_source_id(field.field_id):
                     return file, None
-                names.append(f"absent {_UNIQUE} {field.field_id}")
+                names.append(f"#absent {field.field_id}")
             elif _matches_by_name(found.type, wanted.type):
                 names.append(found.name)
             else:
@@ -208,7 +208,11 @@ def _matches_by_name(stored: pa.DataType, wanted: pa.DataType) -> bool:
     elif pa.types.is_struct(wanted) and pa.types.is_struct(stored):
         by_name, ids = {it.name.lower(): it for it in stored}, {_id_of(it) for it in stored}
         pairs = [(by_name[it.name.lower()], it) for it in wanted if it.name.lower() in by_name]
-        if not pairs or sum(_id_of(it) in ids for it in wanted) != len(pairs):
+        if (
+            not pairs
+            or len(by_name) < len(stored)
+            or sum(_id_of(it) in ids for it in wanted) != len(pairs)
+        ):
             return False
     elif hasattr(wanted, "value_field") and hasattr(stored, "value_field"):
         pairs = [(stored.value_field, wanted.value_field)]

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import io
-from contextlib import AbstractContextManager, ExitStack
 from itertools import groupby
-from typing import Any, Protocol
+from typing import Any
 
 import numpy as np
 
 from holdfast import Volume
-from holdfast_gateways.sql.engine.database import Database
+from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 
 _CHUNK_BYTES = max(CHUNK_BYTES)
@@ -18,18 +17,10 @@ _ENTRY_BYTES = 512
 """The memory that the cache needs for each chunk, in addition to its content."""
 
 
-class _Scope(Protocol):
-    database: Database
-    held: ExitStack
-
-    def count(self, scanned_bytes: int) -> None: ...
-    def callback(self) -> AbstractContextManager[None]: ...
-
-
 class OpenFile:
     """One version of a file, open until its call ends. Thread-safe."""
 
-    def __init__(self, scope: _Scope, volume: Volume, path: str) -> None:
+    def __init__(self, scope: Scope, volume: Volume, path: str) -> None:
         self._scope = scope
         self._pinned = scope.held.enter_context(volume.pin(path))
         self.path, self.url = path, f"holdfast://{volume.name}/{path}"

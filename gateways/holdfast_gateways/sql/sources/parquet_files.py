@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 from pyarrow import types
 
 from holdfast.errors import ConditionFailed, InvalidArgument
-from holdfast_gateways.sql.engine.types import plain_type
+from holdfast_gateways.sql.engine.types import plain_type, renamed
 from holdfast_gateways.sql.sources.footers import decoded_schema, footers_of, parquet_file
 from holdfast_gateways.sql.sources.hive import Partitions, Texts
 from holdfast_gateways.sql.sources.open_file import OpenFile
@@ -33,7 +33,6 @@ from holdfast_gateways.sql.sources.source import (
     once_for,
     streamed,
 )
-from holdfast_gateways.sql.syntax.tokens import distinct_names
 
 _DIGITS_MAX, _PLACES_KEPT = 38, 18
 _UNITS = ("s", "ms", "us", "ns")
@@ -56,7 +55,7 @@ def parquet_source(
     else:
         stored = once_for(files, ("parquet", texts), lambda: _merged_schema(scope, files, texts))
         partitions = Partitions.inferred(files, texts, stored)
-    columns = pa.schema((it.name, _renamed(plain_type(it.type, _narrowed))) for it in stored)
+    columns = pa.schema((it.name, plain_type(it.type, _narrowed)) for it in stored)
     schema = pa.schema([*columns, *partitions.schema])
     unusual = once_for(files, [*map(str, stored)], lambda: _unusual(scope, files, stored))
 
@@ -90,24 +89,13 @@ def _narrowed(kind: pa.DataType) -> pa.DataType:
     return pa.decimal128(min(kind.precision, _DIGITS_MAX), places)
 
 
-def _renamed(kind: pa.DataType) -> pa.DataType:
-    """Numbers the fields of structs whose names are empty, or differ from another only in case."""
-    if types.is_map(kind):
-        return pa.map_(_renamed(kind.key_type), _renamed(kind.item_type))
-    if not types.is_struct(kind):
-        return pa.list_(_renamed(kind.value_type)) if types.is_list(kind) else kind
-    return pa.struct(
-        zip(distinct_names(kind.names), (_renamed(it.type) for it in kind), strict=True)
-    )
-
-
 def _unusual(scope: Scope, files: Sequence[OpenFile], stored: pa.Schema) -> frozenset[str]:
     """Returns the names of the columns that DuckDB would misread or refuse."""
     footers = footers_of(scope, files)
     kinds = ((bytes(it.columns.serialize()), it.writer) for it in footers)
     if len({it.lower() for it in stored.names if it}) < len(stored):
         return frozenset(stored.names)
-    own = (it.name for it in stored if _renamed(it.type) != it.type or _differs(it.type))
+    own = (it.name for it in stored if renamed(it.type) != it.type or _differs(it.type))
     examples = dict(zip(kinds, files, strict=True)).values()
     return frozenset(own).union(*(misread_columns(scope, it, stored.names) for it in examples))
 
@@ -136,10 +124,7 @@ def _arrays_of(file: OpenFile, wanted: list[pa.Field]) -> Iterator[tuple[int, di
         present = [name for name in parquet.schema_arrow.names if name in kinds]
         for batch in parquet.iter_batches(BATCH_ROWS, columns=present, use_threads=False):
             found = dict.fromkeys(kinds, pa.nulls(len(batch))) | {it: batch[it] for it in present}
-            yield (
-                len(batch),
-                {it: found[it].cast(to).view(_renamed(to)) for it, to in kinds.items()},
-            )
+            yield len(batch), {it: found[it].cast(to) for it, to in kinds.items()}
 
 
 def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.Schema:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
 
-from holdfast_gateways.sql.engine.types import conformed, sql_type
+from holdfast_gateways.sql.engine.types import conformed, renamed, sql_type
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_kvstore.runtime.lru import LruCache
@@ -76,7 +76,8 @@ def streamed(scope: Scope, schema: pa.Schema, scan: Scan, batches: Batches) -> s
     """Returns a SELECT whose rows Python produces while the query runs."""
     names = [it for it in schema.names if scan.columns is None or it in scan.columns]
     numbers = {name: number for number, name in enumerate(names or schema.names[:1])}
-    read = pa.schema([(f"c{at}", schema.field(name).type) for name, at in numbers.items()])
+    types = [schema.field(it).type for it in numbers]
+    read = pa.schema([(f"c{at}", renamed(it)) for at, it in enumerate(types)])
 
     def produced() -> Iterator[pa.RecordBatch]:
         with scope.callback():
@@ -85,8 +86,8 @@ def streamed(scope: Scope, schema: pa.Schema, scan: Scan, batches: Batches) -> s
             with scope.callback():  # DuckDB may request each batch from another thread.
                 if (batch := next(rest, None)) is None:
                     return
-                batch = conformed(batch.select([*numbers]), read)
-            yield batch
+                columns = [*map(conformed, batch.select([*numbers]).columns, types, read.types)]
+            yield pa.record_batch(columns, read)
 
     items = (
         f"c{numbers[it.name]}" if it.name in numbers else f"CAST(NULL AS {sql_type(it.type)})"

@@ -14,10 +14,9 @@ from typing import NamedTuple
 import duckdb
 
 from holdfast.errors import InvalidArgument, Unsupported
-from holdfast_gateways.sql.engine.database import AS_BYTES, AS_TEXT, TRY_AS_TEXT
 from holdfast_gateways.sql.engine.session import Node
 from holdfast_gateways.sql.syntax.refusals import check_node, check_tokens
-from holdfast_gateways.sql.syntax.tokens import Edits, Tokens, quoted, tokens_of
+from holdfast_gateways.sql.syntax.tokens import PARAMETER, Edits, Tokens, quoted, tokens_of
 from holdfast_gateways.sql.syntax.versions import MARK
 
 SEARCHES = {
@@ -27,10 +26,9 @@ SEARCHES = {
 }
 """Holdfast's table functions and their parameters, which are optional from `top_k` on."""
 _NOWHERE = 2**64 - 1
-_CONVERSIONS = {
-    **dict.fromkeys(("varchar", "text", "string", "char", "bpchar", "nvarchar", "json"), AS_TEXT),
-    **dict.fromkeys(("blob", "bytea", "binary", "varbinary"), AS_BYTES),
-}
+_TEXTS = ("varchar", "text", "string", "char", "bpchar", "nvarchar")
+_CONVERSIONS = dict.fromkeys(_TEXTS, "TEXT") | {"json": "JSON"}
+_CONVERSIONS |= dict.fromkeys(("blob", "bytea", "binary", "varbinary"), "BLOB")
 _NAMES = r"DEFAULT \.|AT(?! TIME ZONE| LOCAL)"
 """DuckDB reserves these words, which are the default namespace and a usual column for times."""
 _AFTER_PIVOT = ("USING", "GROUP", "ORDER", "LIMIT", ")")
@@ -73,6 +71,9 @@ class ParsedQuery:
         self._columns: list[Node] = []
         self._visit(self._statement(parse("".join(pieces))), frozenset())
         self._shorten_columns()
+        for at in tokens.find(r"\. \w+"):  # The keys of JSON must keep their case.
+            if tokens.texts[at + 1] != tokens.name(at + 1):
+                self._edits.setdefault(at + 1, quoted(tokens.texts[at + 1]))
         self.references = [*dict.fromkeys(it for it, _ in self._places.values())]
 
     def _statement(self, tree: Node) -> Node:
@@ -96,6 +97,11 @@ class ParsedQuery:
             edits[place.start] = f" {by_reference[reference]}{alias} "
         return self._tokens.text(0, len(self._tokens), edits)
 
+    def uses_whole_row(self, table: str) -> bool:
+        """Returns whether the query has a table's name as a value, `table.*`, or COLUMNS."""
+        named = (it.get("column_names") or [it["relation_name"]] for it in self._columns)
+        return [table] in named or any(it.get("columns") for it in self._columns)
+
     def _at(self, node: Node) -> int:
         """Returns the position of a node's token."""
         if node["query_location"] == _NOWHERE:
@@ -114,13 +120,13 @@ class ParsedQuery:
             ctes |= {entry["key"].lower()}
         match node.get("type"):
             case "RECURSIVE_CTE_NODE":
-                ctes |= {node["cte_name"].lower()}
+                self._visit(node.pop("right"), ctes | {node["cte_name"].lower()})
             case "BASE_TABLE":
                 self._note_table(node, ctes)
             case "TABLE_FUNCTION" if node["function"]["function_name"] in SEARCHES:
                 self._note_search(node)
                 return
-            case "COLUMN_REF" if len(node["column_names"]) > 2:
+            case "COLUMN_REF" | "STAR":
                 self._columns.append(node)
             case "OPERATOR_CAST":
                 self._convert_as_utf8(node)
@@ -157,15 +163,18 @@ class ParsedQuery:
         """Removes the volume and namespace before a column, as a table keeps only its own name."""
         tables = {it.parts[-2:] for it, has_alias in self._places.values() if not has_alias}
         for node in self._columns:
-            names, start = node["column_names"][:-1], self._at(node)
-            if count := next((at for at in (1, 2) if (*names[at - 1 : at + 1],) in tables), 0):
+            names = node.get("column_names", ())[:-1]
+            if count := next(
+                (at for at in range(1, len(names))[:2] if (*names[at - 1 : at + 1],) in tables), 0
+            ):
+                start = self._at(node)
                 self._edits |= dict.fromkeys(range(start, start + 2 * count), "")
 
     def _convert_as_utf8(self, cast: Node) -> None:
         """Makes a cast between bytes and text use UTF-8, and one to VARCHAR(n) cut the text."""
         tokens, kind = self._tokens, cast.get("type_expr", {})
-        macro = _CONVERSIONS.get(kind.get("type_name", "").lower())
-        if not macro or kind["query_location"] == _NOWHERE:
+        target = _CONVERSIONS.get(kind.get("type_name", "").lower())
+        if not target or kind["query_location"] == _NOWHERE:
             return
         end = self._at(kind) - 1
         if tokens.word(end) == "AS":
@@ -176,21 +185,14 @@ class ParsedQuery:
             start = min(start, *(tokens.partner.get(at, at) for at in range(start, end)))
         else:
             return
-        is_tried = macro == AS_TEXT and cast["try_cast"]
-        before, after = f" {TRY_AS_TEXT if is_tried else macro}(", ") "
-        if macro == AS_TEXT and tokens.word(end + 2) == "(":
+        is_tried = cast["try_cast"] and target != "BLOB"
+        before, after = f' "#{"TRY_" * is_tried}CAST {target}"(', ") "
+        if target == "TEXT" and tokens.word(end + 2) == "(":
             before, after = f" left({before}", f"), {tokens.texts[end + 3]}) "
-        elif tokens.words[start:end] == ["$"] or (macro, tokens.words[start:end]) == (
-            AS_TEXT,
-            ["'"],
-        ):
+        elif tokens.words[start:end] == [PARAMETER]:  # It is not bound, and gets the cast's type.
             return
-        self._edits[start] = (
-            self._edits.get(start, tokens.texts[start]).removesuffix(tokens.texts[start])
-            + before
-            + tokens.texts[start]
-        )
-        self._edits[end] = after + tokens.texts[end]
+        outer = self._edits.get(start, "").removesuffix(tokens.texts[start])
+        self._edits |= {start: outer + before + tokens.texts[start], end: after + tokens.texts[end]}
 
 
 def _is_keyword(word: str) -> bool:

@@ -35,6 +35,8 @@ _ACTIONS = {
 _NOT_IN_VALUES = ("WHERE", "RETURNING", "LIMIT")
 _EXACT = {"VARCHAR": r"\('[^']*'\)"} | dict.fromkeys(("INTEGER", "BIGINT"), r"\(-?\d{1,9}\)")
 """Literals that need no cast for a type, which would double the time for a long list."""
+_NO_POSITION = "CAST(if(#1 IS NULL, NULL, NULL) AS BIGINT)"
+"""A null that names a column, so that DuckDB accepts no aggregate beside it."""
 _QUERY_STARTS = ("SELECT", "WITH", "VALUES", "FROM", "PIVOT", "UNPIVOT", "(")
 
 
@@ -139,7 +141,7 @@ class _Merge:
             _select(each, self._alias, self._schema, joins[it]) for it, each in clauses.items()
         ]
         # The source runs once, so that all joins see the same rows.
-        rows = f'SELECT *, CAST(NULL AS BIGINT) AS "#no file" FROM {tokens.text(1, self._on)}'
+        rows = f"FROM {tokens.text(1, self._on)}"
         return f'WITH "#source" AS MATERIALIZED ({rows}) {_unpacked(selects)}'
 
     def _clause(self, place: range) -> tuple[str, _Clause]:
@@ -197,8 +199,7 @@ def _select(clauses: Sequence[_Clause], alias: str, schema: pa.Schema, rows: str
             yield f"c{number}: CAST({value} AS {sql_type(field.type)})"
 
     cases = (f"WHEN {it.condition} THEN {{{', '.join(fields(it))}}}" for it in clauses)
-    # A column of the source, unlike NULL, keeps an aggregate from being accepted beside it.
-    file, row = ('"#no file"',) * 2 if clauses[0].action == "INSERT" else map(quoted, (FILE, ROW))
+    file, row = (_NO_POSITION,) * 2 if clauses[0].action == "INSERT" else map(quoted, (FILE, ROW))
     position = f"{file} AS {quoted(FILE)}, {row} AS {quoted(ROW)}"
     return f'SELECT {position}, CASE {" ".join(cases)} END AS "#new" FROM {rows}'
 

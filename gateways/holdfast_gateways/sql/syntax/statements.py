@@ -216,19 +216,11 @@ class _Parser:
         target = self._name()
         if self._accept("SET TBLPROPERTIES"):
             return Statement("set_properties", target=target, options=self._properties())
-        tokens = self._tokens
-        forms = {
-            "ADD": self._add,
-            "DROP": self._remove,
-            "RENAME": self._rename,
-            "ALTER": self._widen,
-        }
-        if self._at in tokens.find(_NOT_OF_COLUMNS) or not (
-            form := forms.get(tokens.word(self._at))
-        ):
-            raise self._unexpected(
-                ", where ADD, DROP, RENAME or ALTER COLUMN, or SET TBLPROPERTIES should be"
-            )
+        forms = {"ADD": self._add, "DROP": self._remove, "RENAME": self._rename}
+        form = (forms | {"ALTER": self._widen}).get(self._tokens.word(self._at))
+        if not form or self._at in self._tokens.find(_NOT_OF_COLUMNS):
+            wanted = "ADD, DROP, RENAME or ALTER COLUMN, or SET TBLPROPERTIES"
+            raise self._unexpected(f", where {wanted} should be")
         self._at += 1
         _ = self._accept("COLUMN") or self._accept("COLUMNS")
         return form(target)

@@ -15,7 +15,7 @@ NAME = r'(?:"|\w\S*)'
 """A pattern for `Tokens.find` that matches any name or keyword."""
 
 _TOKEN = re.compile(
-    r"(?P<comment>--[^\n]*|/\*.*?(?:\*/|\Z))"
+    r"(?P<comment>--[^\r\n]*|/\*.*?(?:\*/|\Z))"
     r"|(?P<string>e'(?:[^'\\]|\\.|'')*+'|[nx]?'(?:[^']|'')*+'"
     r"|\$(?P<tag>[a-z_]\w*|)\$.*?(?:\$(?P=tag)\$|\Z))"
     r"""|(?P<quoted>"(?:[^"]|"")*+"|`[^`]*+`)|(?P<parameter>\?|\$\d+)"""
@@ -33,7 +33,10 @@ class Tokens:
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
-        found = [it for it in _TOKEN.finditer(sql) if it.lastgroup != "comment"]
+        found, last_end = list(_TOKEN.finditer(sql)), sql.rfind("*/")
+        if any(it[0][:2] == "/*" and "/*" in it[0][2:] and it.end() <= last_end for it in found):
+            raise InvalidArgument("a comment has /* in it, so it could end in two places: use --")
+        found = [it for it in found if it.lastgroup != "comment"]
         self._spans = [it.span() for it in found]
         self.texts = [it[0] for it in found]
         self.words = [_KINDS.get(it.lastgroup or "") or it[0].upper() for it in found]

@@ -39,10 +39,10 @@ _REPLACEMENTS = {
     r"\s*Candidate (functions|macros):[\s\S]*": "",
     r"(,? or |\s*Use )SET \w+ ?=[\s\S]*": "",
     r"\s*(Please try installing|To install the extension|Possible solutions:)[\s\S]*": "",
-    r'column "#(no )?file" must appear in the GROUP BY[\s\S]*': (
+    r'column "#file" must appear in the GROUP BY[\s\S]*': (
         "SET, VALUES and WHEN take no aggregate: compute it in a subquery"
     ),
-    r'(, )?"([^"]*\.)?#(file|row|no file)"': "",
+    r'(, )?"([^"]*\.)?#(file|row)"': "",
     r" when casting from source column (c\d+|\"?#\d+\"?)": "",
     r"Failure in decode: [\s\S]*": "the bytes are not UTF-8: use TRY_CAST, or hex(BYTES)",
     r"'//\(": "'/(",

@@ -29,24 +29,23 @@ def constants_of(session: Session, values: Sequence[pa.Scalar], count: int) -> C
         row = pa.record_batch({name: pa.repeat(value, 1) for name, value in others.items()})
         view, name = session.stream(row.schema, lambda: [row]), session.new_name()
         session.execute(f'SET VARIABLE "{name}" = (SELECT t FROM {view} AS t)')
-        constants |= {int(it[1:]): f"(getvariable('{name}').{it})" for it in others}
+        constants |= {
+            int(it[1:]): f"struct_extract(getvariable('{name}'), '{it}')" for it in others
+        }
     return constants
 
 
 def _literal(value: pa.Scalar) -> str:
     kind = plain_type(value.type)
-    if kind == pa.null():
-        return "NULL"
-    if value.is_valid and kind == pa.string():
+    if not value.is_valid:
+        return "NULL" if kind == pa.null() else ""
+    if kind == pa.string():
         return f"({literal(value.as_py())})"
-    if value.is_valid and kind == pa.float64():
-        return f"CAST('{value.as_py()!r}' AS DOUBLE)"
-    if value.is_valid and (
-        kind == pa.date32() or str(kind).startswith(("timestamp[us", "decimal128"))
-    ):
-        return f"CAST({literal(value.cast(pa.string()).as_py())} AS {sql_type(kind)})"
-    is_exact = pa.types.is_integer(kind) or pa.types.is_boolean(kind)
-    return f"({value.as_py()})" if value.is_valid and is_exact else ""
+    if kind == pa.float64() or pa.types.is_decimal128(kind):
+        return f"CAST('{value.as_py():{'' if kind == pa.float64() else 'f'}}' AS {sql_type(kind)})"
+    if kind == pa.date32() or str(kind).startswith("timestamp[us"):
+        return f"CAST('{value.cast(pa.string())}' AS {sql_type(kind)})"
+    return f"({value.as_py()})" if pa.types.is_integer(kind) or kind == pa.bool_() else ""
 
 
 def with_constants(sql: str, constants: Constants) -> str:

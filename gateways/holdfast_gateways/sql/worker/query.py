@@ -16,9 +16,9 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from holdfast.errors import InvalidArgument
+from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.engine.session import Node
-from holdfast_gateways.sql.engine.types import plain_type, sql_type
+from holdfast_gateways.sql.engine.types import sql_type
 from holdfast_gateways.sql.sources import vectors
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, find_source
 from holdfast_gateways.sql.sources.scope import Scope
@@ -75,6 +75,10 @@ class Query:
             return vectors.search(self._scope, function, [*map(self._value_of, arguments)])
         name = Name(*(DEFAULT, DEFAULT, *reference.parts)[-3:])
         if name.table == TARGET and self._target:
+            # The rows have two more columns here, for their positions.
+            alias = self._statement.alias
+            if alias not in self._target.schema.names and self._parsed.uses_whole_row(alias):
+                raise Unsupported("a change cannot use COLUMNS or a whole row: name the columns")
             return self._target
         table, _, number = name.table.rpartition(MARK)
         if table and number.isdecimal() and int(number) < len(self._statement.versions):
@@ -95,9 +99,8 @@ class Query:
         is_time, expression = self._statement.versions[number]
         if self._is_unbound(expression):
             return ""
-        if not isinstance(
-            value := self._value_of(expression), date | str if is_time else int | str
-        ):
+        value = self._value_of(expression)
+        if not isinstance(value, date | str if is_time else int | str):
             wanted = "a time" if is_time else "a snapshot's id, a tag or a branch"
             raise InvalidArgument(f"AS OF {expression} is not {wanted}")
         return f"@{value}"
@@ -171,16 +174,14 @@ class Query:
         return results.schema_of(relation, self._statement.sql)
 
     def _with_doubles(self, result: pa.Schema, nulls: Constants) -> pa.Schema:
-        is_exact = any(
-            fractions.as_double(it.type) != plain_type(it.type) for it in self._values or ()
-        )
-        if is_exact or not fractions.may_have_literals(self._statement.sql, result):
+        is_exact = any("decimal" in str(it.type) for it in self._values or ())
+        has_literals = fractions.may_have_literals(self._statement.sql, result)
+        if is_exact or not has_literals or self._parsed.has_pivot:
             return result
         tables = map(quoted, self._create_empty_tables(fractions.as_double))
         sql = fractions.with_only_literals(with_constants(self._parsed.with_tables(tables), nulls))
         with suppress(duckdb.BinderException, duckdb.ParserException):
-            if not self._parsed.has_pivot:
-                return fractions.with_doubles(result, self._schema_of(self._session.relation(sql)))
+            return fractions.with_doubles(result, self._schema_of(self._session.relation(sql)))
         return result
 
     def storing(self, columns: pa.Schema) -> Query:

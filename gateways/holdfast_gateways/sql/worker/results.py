@@ -9,16 +9,17 @@ from decimal import Decimal
 import duckdb
 import pyarrow as pa
 
-from holdfast_gateways.sql.engine.database import AS_BYTES, AS_TEXT, TRY_AS_TEXT
-from holdfast_gateways.sql.engine.types import arrow_type, conformed, sql_type
+from holdfast_gateways.sql.engine.types import arrow_type, conformed, renamed, sql_type
 from holdfast_gateways.sql.sources.source import BATCH_ROWS
 from holdfast_gateways.sql.syntax.tokens import tokens_of
 
+_VECTOR_ROWS = 2048
+"""The fewest rows that DuckDB handles at once. Each may hold a long document."""
 _AS_WRITTEN = {
-    f"{AS_TEXT}|{TRY_AS_TEXT}|{AS_BYTES}": "",
+    r'"#(TRY_)?CAST \w+"': "",
     " // ": " / ",
     r"count_star\(\)": "count(*)",
-    r"""\(?getvariable\('#\d+'\)\)?\.p(\d+)""": r"$\1",
+    r"struct_extract\(getvariable\('#\d+'\), 'p(\d+)'\)": r"$\1",
 }
 
 
@@ -48,9 +49,11 @@ def batches_of(relation: duckdb.DuckDBPyRelation, schema: pa.Schema) -> Iterator
     if wanted != [*map(str, relation.types)]:
         casts = (f"CAST(#{at} AS {kind}) AS c{at}" for at, kind in enumerate(wanted, 1))
         relation = relation.project(", ".join(casts))
+    given = [*map(renamed, schema.types)]
+    is_narrow = all(map(pa.types.is_primitive, given))
     try:
-        with relation.to_arrow_reader(BATCH_ROWS) as reader:
+        with relation.to_arrow_reader(BATCH_ROWS if is_narrow else _VECTOR_ROWS) as reader:
             for batch in reader:
-                yield conformed(batch, schema)
+                yield pa.record_batch([*map(conformed, batch.columns, given, schema.types)], schema)
     except OSError as error:  # Arrow's stream keeps only the text of DuckDB's exception.
         raise duckdb.Error(str(error)) from None
