@@ -1,7 +1,7 @@
 """Types of the compiled module. One section per native crate; shared errors first."""
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final, Literal, Self, TypeAlias, final
 

@@ -104,7 +104,7 @@ def stored(values: pa.Array, kind: pa.DataType, path: str) -> pa.Array:
         return pa.LargeListArray.from_arrays(np.append(0, ends), items, kind, mask=mask)
     try:
         return _converted(values, kind)
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
+    except pa.ArrowException as error:
         raise InvalidArgument(
             f"column {path!r} cannot be stored as {plain_type(kind)} without a loss ({error}): "
             "round or convert it first"
