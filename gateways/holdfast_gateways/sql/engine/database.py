@@ -16,6 +16,7 @@ from holdfast_gateways.sql.engine import spill_files
 from holdfast_gateways.sql.engine.file_systems import Input, InputFiles
 from holdfast_gateways.sql.engine.spill_files import SpillFiles
 from holdfast_gateways.sql.protocol import QueryLimits
+from holdfast_gateways.sql.syntax.tokens import literal
 from holdfast_kvstore.runtime.lru import LruCache
 
 _SETTINGS = {
@@ -95,7 +96,7 @@ class Database:
     def rows_apart(self, file: Input, query: Callable[[str], str]) -> list[Any] | None:
         """Runs the query for a file's path outside the call's transaction. None means an error."""
         with self.connection.cursor() as cursor, suppress(duckdb.Error):
-            return cursor.execute(query(f"'{self.inputs.add(file)}'")).fetchall()
+            return cursor.execute(query(literal(self.inputs.add(file)))).fetchall()
         return None
 
     def damaged_file(self) -> Input | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -11,8 +10,6 @@ from threading import get_ident
 from typing import Protocol
 
 from fsspec import AbstractFileSystem
-
-INPUT_PATH = re.compile(r"input://[0-9a-f]+")
 
 
 class FileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -34,34 +31,22 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
 
 
 class Handle:
-    """A file with random access. DuckDB's threads share a handle, and each seeks before it reads
-    or writes, so each has a position of its own."""
+    """A file with random access. DuckDB's threads share a handle, and each seeks before every read
+    or write, so each has a position of its own."""
 
-    def __init__(
-        self,
-        read: Callable[[int, int], bytes],
-        write: Callable[[int, bytes], None] | None = None,
-    ) -> None:
+    def __init__(self, read: Callable[[int, int], bytes], write: Callable[..., int] | None) -> None:
         self._read, self._write = read, write
         self._positions: dict[int, int] = {}
 
     def seek(self, offset: int) -> None:
         self._positions[get_ident()] = offset
 
-    def tell(self) -> int:
-        return self._positions.get(get_ident(), 0)
-
     def read(self, length: int) -> bytes:
-        data = self._read(self.tell(), length)
-        self.seek(self.tell() + len(data))
-        return data
+        return self._read(self._positions.pop(get_ident()), length)
 
     def write(self, data: bytes) -> int:
-        if self._write is None:
-            raise PermissionError("the file is read-only")
-        self._write(self.tell(), data)
-        self.seek(self.tell() + len(data))
-        return len(data)
+        assert self._write is not None
+        return self._write(self._positions.pop(get_ident()), data)
 
     def flush(self) -> None:
         """Does nothing, because no write is buffered."""
@@ -93,7 +78,7 @@ class InputFiles(FileSystem):
 
     def add(self, file: Input) -> str:
         """Returns the file's path. DuckDB caches footers by path, so it names one version."""
-        path = f"input://{hashlib.sha256(repr(file.version).encode()).hexdigest()}"
+        path = f"input://{hashlib.sha256(repr(file.version).encode()).hexdigest()}/{file.url}"
         self.files[path] = file
         return path
 
@@ -106,4 +91,4 @@ class InputFiles(FileSystem):
         if path not in self.files or mode != "rb":
             raise FileNotFoundError(path)
         self.recent.append(self.files[path])
-        return Handle(self.files[path].read)
+        return Handle(self.files[path].read, None)

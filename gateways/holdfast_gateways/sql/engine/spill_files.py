@@ -52,7 +52,7 @@ class SpillFiles(FileSystem):
             self._free.clear()
             self._disk.truncate(0)
 
-    def _write(self, path: str, offset: int, data: bytes) -> None:
+    def _write(self, path: str, offset: int, data: bytes) -> int:
         sealed = memoryview(self._key.seal(b"", data))
         with self._lock:
             self._release(self._files[path].pop(offset, None))
@@ -68,6 +68,7 @@ class SpillFiles(FileSystem):
         except OSError:
             self.is_full = True
             raise
+        return len(data)
 
     def _read(self, path: str, offset: int, length: int) -> bytes:
         """Returns a range that begins where a write began, as all of DuckDB's reads do."""

@@ -9,7 +9,6 @@ import duckdb
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
-from holdfast.errors import Unsupported
 from holdfast_gateways.sql.syntax.tokens import distinct_names, quoted
 
 _AS_TEXT = ("bignum", "bit", "enum", "geometry", "time with time zone", "union", "variant")
@@ -63,9 +62,8 @@ def renamed(kind: pa.DataType) -> pa.DataType:
         return pa.map_(renamed(kind.key_type), renamed(kind.item_type))
     if not pa.types.is_struct(kind):
         return pa.list_(renamed(kind.value_type)) if pa.types.is_list(kind) else kind
-    return pa.struct(
-        zip(distinct_names(kind.names), (renamed(it.type) for it in kind), strict=True)
-    )
+    fields = (renamed(it.type) for it in kind)
+    return pa.struct(zip(distinct_names(kind.names), fields, strict=True))
 
 
 def conformed(column: pa.Array, before: pa.DataType, after: pa.DataType) -> pa.Array:
@@ -75,7 +73,7 @@ def conformed(column: pa.Array, before: pa.DataType, after: pa.DataType) -> pa.A
 
 
 def sql_type(kind: pa.DataType, uuid: str = "UUID") -> str:
-    """Returns the name of DuckDB's type for a plain type. Raises Unsupported if it has none."""
+    """Returns the name of DuckDB's type for a plain type."""
     if pa.types.is_map(kind):
         return f"MAP({sql_type(kind.key_type, uuid)}, {sql_type(kind.item_type, uuid)})"
     if pa.types.is_struct(kind):
@@ -88,10 +86,7 @@ def sql_type(kind: pa.DataType, uuid: str = "UUID") -> str:
 
 @lru_cache(1024)
 def _sql_leaf(kind: pa.DataType) -> str:
-    try:
-        return str(_connection().from_arrow(pa.schema({"c": kind}).empty_table()).types[0])
-    except duckdb.NotImplementedException:
-        raise Unsupported(f"SQL has no type for Arrow's {kind}") from None
+    return str(_connection().from_arrow(pa.schema({"c": kind}).empty_table()).types[0])
 
 
 def arrow_type(kind: DuckDBPyType, is_wide: bool = False) -> pa.DataType:
@@ -105,11 +100,8 @@ def arrow_type(kind: DuckDBPyType, is_wide: bool = False) -> pa.DataType:
         return _RESULT_TYPES[kind.id]
     if kind.id not in ("list", "array", "map", "struct", "tuple"):
         return arrow_leaf(str(kind))
-    inner = [
-        (name, arrow_type(it, is_wide))
-        for name, it in kind.children
-        if isinstance(it, DuckDBPyType)
-    ]
+    children = (it for it in kind.children if isinstance(it[1], DuckDBPyType))
+    inner = [(name, arrow_type(it, is_wide)) for name, it in children]
     if kind.id in ("struct", "tuple"):
         return pa.struct([(name or f"c{at}", it) for at, (name, it) in enumerate(inner)])
     return pa.map_(inner[0][1], inner[1][1]) if kind.id == "map" else pa.list_(inner[0][1])

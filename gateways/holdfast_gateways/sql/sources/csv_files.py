@@ -23,8 +23,8 @@ from holdfast_gateways.sql.sources.csv_blocks import Layout
 from holdfast_gateways.sql.sources.csv_headers import Column, suspect_name
 from holdfast_gateways.sql.sources.csv_types import Evidence, Kind, converted
 from holdfast_gateways.sql.sources.open_file import OpenFile
-from holdfast_gateways.sql.sources.source import BATCH_ROWS, remembered
-from holdfast_gateways.sql.sources.text import IrregularError, TextTable, lines_of, malformed
+from holdfast_gateways.sql.sources.source import BATCH_ROWS, FileTable, remembered
+from holdfast_gateways.sql.sources.text import IrregularError, lines_of, malformed
 
 CSV_OPTIONS = {
     "delimiter": r'tab|[^"\r\n]',
@@ -61,7 +61,7 @@ class _Inferred:
     """The error if no other file has the same first row, or else ""."""
 
 
-def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTable:
+def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> FileTable:
     """Returns the rows of files that have the same columns, in any order."""
     for name, pattern in CSV_OPTIONS.items():
         if name in options and not re.fullmatch(pattern, options[name]):
@@ -101,7 +101,7 @@ def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTabl
             pairs = zip(wanted, cells, strict=True)
             yield pa.record_batch({name: converted(it, kinds[name], options) for name, it in pairs})
 
-    return TextTable(pa.schema([(name, kind.type) for name, kind in kinds.items()]), batches)
+    return FileTable(pa.schema([(name, kind.type) for name, kind in kinds.items()]), batches)
 
 
 def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, Evidence]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
@@ -17,8 +17,7 @@ from holdfast_gateways.sql.sources.json_files import json_table
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.parquet_files import parquet_source
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.source import Bound, Share, Source, streamed
-from holdfast_gateways.sql.sources.text import TextTable
+from holdfast_gateways.sql.sources.source import Share, Source
 
 SCHEME = "holdfast://"
 _FILES_MAX = 100_000
@@ -49,23 +48,9 @@ def file_source(scope: Scope, url: str, share: Share | None) -> Source:
     if kind == "parquet":
         return parquet_source(scope, files, texts, share)
     table = (csv_table if kind == "csv" else json_table)(files, options)
-    return _text_source(scope, table, Partitions.inferred(files, texts, table.schema))
-
-
-def _text_source(scope: Scope, table: TextTable, partitions: Partitions) -> Source:
+    partitions = Partitions.inferred(files, texts, table.schema)
     schema = pa.schema([*table.schema, *partitions.schema])
-
-    def batches(bounds: Sequence[Bound], wanted: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        stored = [name for name in wanted if name in table.schema.names] or table.schema.names[:1]
-        for file, values in partitions.within(bounds).items():
-            for batch in table.batches(file, stored):
-                added = [pa.repeat(value, len(batch)) for value in values.values()]
-                yield pa.record_batch([*batch.columns, *added], [*stored, *values])
-
-    return Source(
-        schema,
-        lambda scan: streamed(scope, schema, scan, partial(batches, scan.bounds)),
-    )
+    return Source(schema, partial(partitions.streamed, scope, table))
 
 
 def _compiled(pattern: str) -> re.Pattern[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
@@ -13,7 +13,8 @@ import pyarrow as pa
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.parquet_scans import by_file
-from holdfast_gateways.sql.sources.source import Bound
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.source import Bound, FileTable, Scan, streamed
 from holdfast_gateways.sql.syntax.tokens import literal
 
 Texts = Sequence[Mapping[str, str | None]]
@@ -106,6 +107,18 @@ class Partitions:
             by_file([written(self._values[file][it.name]) for file in files], it.type)
             for it in self.schema
         ]
+
+    def streamed(self, scope: Scope, table: FileTable, scan: Scan) -> str:
+        """Returns a SELECT of the rows that Python reads from the files, with their partitions."""
+
+        def batches(wanted: Sequence[str]) -> Iterator[pa.RecordBatch]:
+            stored = [it for it in wanted if it in table.schema.names] or table.schema.names[:1]
+            for file, values in self.within(scan.bounds).items():
+                for batch in table.batches(file, stored):
+                    added = [pa.repeat(value, len(batch)) for value in values.values()]
+                    yield pa.record_batch([*batch.columns, *added], [*stored, *values])
+
+        return streamed(scope, pa.schema([*table.schema, *self.schema]), scan, batches)
 
 
 def _column(texts: Texts, name: str) -> pa.Array:

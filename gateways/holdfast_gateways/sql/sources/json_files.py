@@ -24,15 +24,8 @@ from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.digits import Digits
 from holdfast_gateways.sql.sources.json_lines import lines_in, news_among
 from holdfast_gateways.sql.sources.open_file import OpenFile
-from holdfast_gateways.sql.sources.source import batches_of, remembered
-from holdfast_gateways.sql.sources.text import (
-    NULLS,
-    IrregularError,
-    TextTable,
-    blocks_of,
-    lines_of,
-    malformed,
-)
+from holdfast_gateways.sql.sources.source import FileTable, batches_of, remembered
+from holdfast_gateways.sql.sources.text import NULLS, IrregularError, blocks_of, lines_of, malformed
 
 Shape = Any
 """An inferred type: None (only nulls), a key of `_TYPES`, Digits, or a list or dict of shapes."""
@@ -57,7 +50,7 @@ class _Number(str):
     __slots__ = ()
 
 
-def json_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTable:
+def json_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> FileTable:
     """Returns the rows of the files. A field that a row lacks is null."""
     inferred = {file: remembered(_infer, file, options) for file in files}
     shape = reduce(_merged, (each for each, _ in inferred.values()))
@@ -76,7 +69,7 @@ def json_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTab
         except UnicodeError:
             raise InvalidArgument(f"{file.url} has a text with half a surrogate pair") from None
 
-    return TextTable(pa.schema(_type_of(shape)), batches)
+    return FileTable(pa.schema(_type_of(shape)), batches)
 
 
 def _read_by_arrow(block: bytes, schema: pa.Schema) -> list[pa.RecordBatch]:

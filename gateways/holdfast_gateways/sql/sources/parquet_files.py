@@ -26,12 +26,12 @@ from holdfast_gateways.sql.sources.source import (
     BATCH_ROWS,
     Bound,
     Divisible,
+    FileTable,
     Scan,
     Share,
     Source,
     no_rows,
     once_for,
-    streamed,
 )
 
 _DIGITS_MAX, _PLACES_KEPT = 38, 18
@@ -59,19 +59,12 @@ def parquet_source(
     schema = pa.schema([*columns, *partitions.schema])
     unusual = once_for(files, [*map(str, stored)], lambda: _unusual(scope, files, stored))
 
-    def batches(bounds: Sequence[Bound], names: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        wanted = [it for it in stored if it.name in names]
-        for file, values in partitions.within(bounds).items():
-            for count, arrays in _arrays_of(file, wanted):
-                added = {name: pa.repeat(value, count) for name, value in values.items()}
-                yield pa.record_batch(arrays | added)
-
     def rows(scan: Scan) -> str:
         if not (values := partitions.within(scan.bounds)):
             return no_rows(schema)
         needed = stored.names if scan.columns is None else scan.columns
         if len(unusual) == len(stored) or not unusual.isdisjoint(needed):
-            return streamed(scope, schema, scan, partial(batches, scan.bounds))
+            return partitions.streamed(scope, FileTable(columns, partial(_batches, columns)), scan)
         return parquet_scan(scope, [*values], columns, partitions.columns([*values]), unusual)
 
     def divided(bounds: Sequence[Bound]) -> Divisible:
@@ -117,14 +110,12 @@ def _opened(file: OpenFile) -> Iterator[pq.ParquetFile]:
         raise InvalidArgument(f"cannot read {file.url}: {error}") from None
 
 
-def _arrays_of(file: OpenFile, wanted: list[pa.Field]) -> Iterator[tuple[int, dict[str, pa.Array]]]:
-    """Yields the number of rows and the `wanted` columns of each batch that pyarrow reads."""
-    kinds = {it.name: plain_type(it.type, _narrowed) for it in wanted}
+def _batches(columns: pa.Schema, file: OpenFile, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
     with _opened(file) as parquet:
-        present = [name for name in parquet.schema_arrow.names if name in kinds]
+        present = [name for name in parquet.schema_arrow.names if name in names]
         for batch in parquet.iter_batches(BATCH_ROWS, columns=present, use_threads=False):
-            found = dict.fromkeys(kinds, pa.nulls(len(batch))) | {it: batch[it] for it in present}
-            yield len(batch), {it: found[it].cast(to) for it, to in kinds.items()}
+            found = dict.fromkeys(names, pa.nulls(len(batch))) | {it: batch[it] for it in present}
+            yield pa.record_batch({it: found[it].cast(columns.field(it).type) for it in names})
 
 
 def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.Schema:

@@ -6,17 +6,16 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from functools import cached_property
+from functools import cache, cached_property
 from threading import Lock
 from typing import TypeVar
 
 import duckdb
 from pyiceberg.table import Table
 
-from holdfast import Cluster, Volume, on_behalf_of
+from holdfast import Cluster, on_behalf_of
 from holdfast.errors import InvalidArgument, PermissionDenied
 from holdfast_gateways.sql.engine.database import Database
-from holdfast_gateways.sql.engine.file_systems import INPUT_PATH
 from holdfast_gateways.sql.engine.session import Session
 from holdfast_gateways.sql.protocol import Job
 from holdfast_gateways.tables import Warehouse
@@ -49,7 +48,7 @@ class Scope:
         self.held = ExitStack()
         self._lock = Lock()
         self._failure: Exception | None = None
-        self._volumes: dict[str, Volume] = {}
+        self.volume = cache(cluster.volume)
 
     def __enter__(self) -> Scope:
         return self
@@ -63,12 +62,6 @@ class Scope:
                 raise InvalidArgument(f"cannot read {file.url}: {error}") from None
         if error is not None and self._failure is not None:
             raise self._failure from None
-        if isinstance(error, duckdb.Error):
-            raise type(error)(INPUT_PATH.sub(self._url_of, str(error))) from None
-
-    def _url_of(self, path: re.Match[str]) -> str:
-        file = self.database.inputs.files.get(path[0])
-        return file.url if file else path[0]
 
     @contextmanager
     def callback(self) -> Iterator[None]:
@@ -83,11 +76,6 @@ class Scope:
     def count(self, scanned_bytes: int) -> None:
         with self._lock:
             self.scanned_bytes += scanned_bytes
-
-    def volume(self, name: str) -> Volume:
-        if name not in self._volumes:
-            self._volumes[name] = self.cluster.volume(name)
-        return self._volumes[name]
 
     def in_threads(self, function: Callable[[Item], T], items: Iterable[Item]) -> list[T]:
         """Calls a function for each item in other threads, whose calls share round trips."""

@@ -68,6 +68,14 @@ class Source:
     """Returns what a scan would read, if it can be spread over gateways."""
 
 
+class FileTable(NamedTuple):
+    """The rows of some files that Python reads."""
+
+    schema: pa.Schema
+    batches: Callable[[OpenFile, Sequence[str]], Iterator[pa.RecordBatch]]
+    """Yields the named columns of one file. At least one must be named."""
+
+
 Batches = Callable[[Sequence[str]], Iterable[pa.RecordBatch]]
 """Starts a scan, whose batches have at least the named columns."""
 

@@ -7,9 +7,9 @@ import gzip
 import io
 import re
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import partial
-from typing import IO, NamedTuple, cast
+from typing import IO, cast
 
 import numpy as np
 import pyarrow as pa
@@ -39,14 +39,6 @@ _LINE = re.compile(rb"[^\r\n]*(\r\n?|\n)")
 
 class IrregularError(Exception):
     """Only the parser in Python can say what a file means, or what is wrong with it."""
-
-
-class TextTable(NamedTuple):
-    """The rows of some text files."""
-
-    schema: pa.Schema
-    batches: Callable[[OpenFile, Sequence[str]], Iterator[pa.RecordBatch]]
-    """Yields the named columns of one file. At least one must be named."""
 
 
 def malformed(file: OpenFile, line: int, problem: str) -> InvalidArgument:

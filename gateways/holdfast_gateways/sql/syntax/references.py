@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from itertools import accumulate, takewhile
+from itertools import accumulate, pairwise, takewhile
 from typing import NamedTuple
 
 import duckdb
@@ -164,9 +164,8 @@ class ParsedQuery:
         tables = {it.parts[-2:] for it, has_alias in self._places.values() if not has_alias}
         for node in self._columns:
             names = node.get("column_names", ())[:-1]
-            if count := next(
-                (at for at in range(1, len(names))[:2] if (*names[at - 1 : at + 1],) in tables), 0
-            ):
+            pairs = [*pairwise(names)][:2]
+            if count := next((at for at, it in enumerate(pairs, 1) if it in tables), 0):
                 start = self._at(node)
                 self._edits |= dict.fromkeys(range(start, start + 2 * count), "")
 
@@ -208,8 +207,7 @@ def _pivot_values(tokens: Tokens) -> Iterator[tuple[int, str]]:
         inner = tokens.outermost(at + 2, tokens.partner.get(at + 1, 0))
         starts = [it for it in clause if tokens.words[it] == "ON"]
         if starts and "FOR" not in (tokens.words[it] for it in inner):
-            for item in tokens.items(
-                starts[-1] + 1, tokens.partner.get(clause[-1], clause[-1]) + 1
-            ):
+            end = tokens.partner.get(clause[-1], clause[-1]) + 1
+            for item in tokens.items(starts[-1] + 1, end):
                 if item and "IN" not in map(tokens.word, tokens.outermost(item.start, item.stop)):
                     yield item[-1], f"{tokens.texts[item[-1]]} IN (0)"

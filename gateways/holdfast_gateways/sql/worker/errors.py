@@ -35,6 +35,7 @@ _MESSAGE_MAX = 1000
 _REPLACEMENTS = {
     # What refers to DuckDB's settings, or to the SQL that Holdfast has put around the user's.
     r"\A([\w ]+ Error: )+": "",
+    r"input://[0-9a-f]+/": "",
     r"\s*\nLINE \d+:[\s\S]*": "",
     r"\s*Candidate (functions|macros):[\s\S]*": "",
     r"(,? or |\s*Use )SET \w+ ?=[\s\S]*": "",

@@ -30,6 +30,8 @@ from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_kvstore.runtime.backoff import Backoff
 
 _ATTEMPTS_MAX = 10
+_KEPT, _REMOVED = 1, 2
+"""The states of a row that the query has yielded."""
 _BACKOFF = Backoff(0.05, 1.6, jitter=1.0)
 
 
@@ -59,11 +61,11 @@ def change_rows(
             for batch in query.batches(schema):
                 count += _apply(batch.rename_columns(names), target, writer)
                 is_upsert |= bool(pc.any(pc.equal(batch[ACTION], "INSERT")).as_py())
-            writer.write(target.unmarked_rows())
+            writer.write(target.remaining_rows())
             files = writer.flush()
         if not count:
             return Outcome(0)
-        removed = target.marked_files()
+        removed = target.removed_files()
         if committed := commit(transaction, files, removed, is_upsert=is_upsert):
             return outcome_of(count, committed) if removed else Outcome(count)
         writer.discard()
@@ -72,14 +74,7 @@ def change_rows(
 
 def _apply(batch: pa.RecordBatch, target: Target, writer: FileWriter) -> int:
     """Applies the actions of some rows of the query, and returns their number."""
-    existing = batch.select([FILE, ROW, ACTION]).filter(batch[FILE].is_valid())
-    if target.repeats(existing[FILE].to_numpy(), existing[ROW].to_numpy()):
-        raise InvalidArgument(
-            "a row of the table matches several rows of the source, and nothing was changed: "
-            "keep one for each key, as with QUALIFY row_number() OVER (PARTITION BY KEY ...) = 1"
-        )
-    removed = existing.drop_null()
-    target.mark(removed[FILE].to_numpy(), removed[ROW].to_numpy())
+    target.note(batch.select([FILE, ROW, ACTION]).filter(batch[FILE].is_valid()))
     stored = batch.filter(pc.not_equal(batch[ACTION], "DELETE"))
     writer.write([stored.drop_columns([FILE, ROW, ACTION])])
     return int(batch.num_rows - batch[ACTION].null_count)
@@ -92,8 +87,7 @@ class Target:
         self._scope, self._reader = scope, TableReader(scope, table.scan(), table.schema(), None)
         self.schema = self._reader.arrow
         self._tasks: list[FileScanTask] = []
-        self._marked: dict[int, NDArray[np.bool_]] = {}
-        self._seen: dict[int, NDArray[np.bool_]] = {}
+        self._states: dict[int, NDArray[np.int8]] = {}
 
     def query(self, statement: Statement, values: Sequence[pa.Scalar] | None) -> Query:
         """Returns the query of the rows that a statement changes in this table."""
@@ -105,30 +99,28 @@ class Target:
         self._tasks = self._reader.tasks(scan.bounds)
         return self._reader.rows(self._tasks, scan, has_positions=True)
 
-    def mark(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> None:
-        """Marks rows for removal, each given by its file's number and its position in the file."""
+    def note(self, matched: pa.RecordBatch) -> None:
+        """Takes the `POSITION` and `ACTION` of rows. Raises if one comes for the second time."""
+        files, rows = matched[FILE].to_numpy(), matched[ROW].to_numpy()
+        new = np.where(matched[ACTION].is_valid(), _REMOVED, _KEPT)
         for number in np.unique(files).tolist():
-            self._flags(self._marked, number)[rows[files == number]] = True
+            if number not in self._states:
+                self._states[number] = np.zeros(self._tasks[number].file.record_count, np.int8)
+            states, given = self._states[number], rows[files == number]
+            if states[given].any() or len(np.unique(given)) < len(given):
+                raise InvalidArgument(
+                    "a row of the table matches several rows of the source, and nothing was "
+                    "changed: keep one for each key, as with QUALIFY row_number() OVER (...) = 1"
+                )
+            states[given] = new[files == number]
 
-    def repeats(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> bool:
-        """Returns whether a row is given twice, in this call or with an earlier one."""
-        for number in np.unique(files).tolist():
-            seen, given = self._flags(self._seen, number), rows[files == number]
-            if seen[given].any() or len(np.unique(given)) < len(given):
-                return True
-            seen[given] = True
-        return False
+    def removed_files(self) -> list[DataFile]:
+        return [self._tasks[at].file for at, it in self._states.items() if _REMOVED in it]
 
-    def _flags(self, by_file: dict[int, NDArray[np.bool_]], number: int) -> NDArray[np.bool_]:
-        if number not in by_file:
-            by_file[number] = np.zeros(self._tasks[number].file.record_count, bool)
-        return by_file[number]
-
-    def marked_files(self) -> list[DataFile]:
-        return [self._tasks[number].file for number in self._marked]
-
-    def unmarked_rows(self) -> Iterator[pa.RecordBatch]:
-        for number, marked in sorted(self._marked.items()):
-            tasks, start = [] if marked.all() else [self._tasks[number]], 0
+    def remaining_rows(self) -> Iterator[pa.RecordBatch]:
+        """Yields the other rows of the files that lose some."""
+        for number, states in sorted(self._states.items()):
+            stays, start = states != _REMOVED, 0
+            tasks = [self._tasks[number]] if stays.any() and not stays.all() else []
             for batch in self._reader.batches(tasks, ()):
-                yield batch.filter(~marked[start : (start := start + batch.num_rows)])
+                yield batch.filter(stays[start : (start := start + batch.num_rows)])
