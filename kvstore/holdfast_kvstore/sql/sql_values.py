@@ -93,6 +93,9 @@ def _plain(value: Any) -> Any:
         return value.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
     if isinstance(value, dict):
         return {str(_plain(key)): _plain(each) for key, each in value.items()}
+    if hasattr(value, "months"):  # An interval, which SQL computes in microseconds.
+        rest = timedelta(value.days, microseconds=value.nanoseconds // 1000)
+        return f"{value.months} months, " * bool(value.months) + str(rest)
     if isinstance(value, Decimal):
         return format(value, "f")
     return [_plain(each) for each in value] if isinstance(value, list) else str(value)

@@ -17,6 +17,7 @@ from holdfast import SqlStats
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.sql.flight import pack
+from holdfast_kvstore.sql.sql_values import rows_of
 from holdfast_proto import flight_pb2 as pb
 from ops.programs import find
 from tests.support.client.command_runner import runner
@@ -243,3 +244,10 @@ def test_the_console_turns_only_so_many_values_into_text(served, gateway):
 
 def test_large_parameters_go_in_a_prepared_statement(sql):
     assert sql("SELECT ?, length(?)", 1, "x" * 100_000) == [(1, 100_000)]
+
+
+def test_an_interval_is_printed_as_people_write_it(gateway, library):
+    spans = "INTERVAL '14 months 1 hour', [TIMESTAMP '2026-01-03 00:00:01.5' - DATE '2026-01-01']"
+    assert list(rows_of(library.sql(f"SELECT {spans}"))) == [
+        ("14 months, 1:00:00", ["2 days, 0:00:01.500000"])
+    ]
