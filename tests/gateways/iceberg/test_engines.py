@@ -56,6 +56,7 @@ def run_spark(served, url, warehouses, statements, folder):
         settings[f"sql.catalog.{name}"] = "org.apache.iceberg.spark.SparkCatalog"
         settings |= {f"sql.catalog.{name}.{key}": value for key, value in own.items()}
     java = ["java", "-Xmx1g", "-XX:TieredStopAtLevel=1", "-cp", f"{find('spark')}/*"]
+    java += ["--sun-misc-unsafe-memory-access=allow"]  # Arrow needs it, and Java 25 would deny it.
     java += [f"--add-opens=java.base/{one}=ALL-UNNAMED" for one in ("java.nio", "sun.nio.ch")]
     java += [f"-Dspark.{name}={value}" for name, value in settings.items()]
     program = Path(__file__).with_name("RunSql.java")
