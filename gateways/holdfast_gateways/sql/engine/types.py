@@ -100,7 +100,7 @@ def arrow_type(kind: DuckDBPyType, is_wide: bool = False) -> pa.DataType:
         return _RESULT_TYPES[kind.id]
     if kind.id not in ("list", "array", "map", "struct", "tuple"):
         return arrow_leaf(str(kind))
-    children = (it for it in kind.children if isinstance(it[1], DuckDBPyType))
+    children = ((name, it) for name, it in kind.children if isinstance(it, DuckDBPyType))
     inner = [(name, arrow_type(it, is_wide)) for name, it in children]
     if kind.id in ("struct", "tuple"):
         return pa.struct([(name or f"c{at}", it) for at, (name, it) in enumerate(inner)])
