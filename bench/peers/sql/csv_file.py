@@ -23,7 +23,7 @@ from bench.peers.sql.suites import LAYOUT, check, local_duckdb
 ROWS = 500_000
 """About 40 MB."""
 _CITIES = ("Oslo", "Lima", "São Paulo", "Washington, D.C.", "Nairobi", "Zürich", "Ho Chi Minh City")
-_NOTES = ("gift", 'a 27" screen', "leave at the door, please", "returned")
+_NOTES = ("gift", 'a 27" screen', "leave at the gate, please", "returned")
 _QUERY = "SELECT city, count(*), sum(quantity), avg(amount) FROM '{}' GROUP BY city ORDER BY city"
 
 

@@ -22,9 +22,9 @@ def claim(root: str) -> Path:
     return made.rename(made.with_name(made.name[1:]))
 
 
-def sweep(*roots: str) -> None:
+def sweep(root: str) -> None:
     """Removes the directories of all this user's processes that have exited."""
-    for path in (path for root in roots for path in Path(root).glob(f"{_PREFIX}*")):
+    for path in Path(root).glob(f"{_PREFIX}*"):
         with suppress(OSError):
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
             try:

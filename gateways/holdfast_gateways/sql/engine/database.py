@@ -6,7 +6,6 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import product, starmap
 from typing import Any
 
 import duckdb
@@ -31,8 +30,12 @@ _SETTINGS = {
     "max_expression_depth": 10_000,
 }
 _DECODERS = {"CAST": "decode", "TRY_CAST": '"#valid"'}
-_FROM_BYTES = """CREATE MACRO "#{0[0]} {1}"(x) AS CASE WHEN typeof(x) = 'BLOB'
-    THEN {0[0]}({0[1]}(TRY_CAST(x AS BLOB)) AS {1}) ELSE {0[0]}(x AS {1}) END;"""
+_FROM_BYTES = "".join(
+    f"""CREATE MACRO "#{cast} {kind}"(x) AS CASE WHEN typeof(x) = 'BLOB'
+    THEN {cast}({decoder}(TRY_CAST(x AS BLOB)) AS {kind}) ELSE {cast}(x AS {kind}) END;"""
+    for cast, decoder in _DECODERS.items()
+    for kind in ("TEXT", "JSON")
+)
 """A macro such as "#CAST TEXT" reads bytes as UTF-8. DuckDB's cast would escape some of them."""
 _PREAMBLE = rf"""
     SET GLOBAL TimeZone = 'UTC';
@@ -43,7 +46,7 @@ _PREAMBLE = rf"""
     SET GLOBAL enable_geoparquet_conversion = false;
     CREATE MACRO "#valid"(x) AS
         CASE WHEN decode(x, 'ignore') = decode(x, 'replace') THEN decode(x, 'ignore') END;
-    {"".join(starmap(_FROM_BYTES.format, product(_DECODERS.items(), ("TEXT", "JSON"))))}
+    {_FROM_BYTES}
     CREATE MACRO "#CAST BLOB"(x) AS CASE WHEN typeof(x) IN ('VARCHAR', 'JSON')
         THEN encode(CAST(x AS TEXT)) ELSE CAST(x AS BLOB) END;
     CREATE MACRO "#pointer"(path) AS

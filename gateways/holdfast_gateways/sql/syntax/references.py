@@ -1,7 +1,7 @@
 """Finds the tables that a query names, in the tree of DuckDB's parser.
 
-The query's text is kept. Only the tokens of those names are replaced, so no other part of it can
-change its meaning.
+The query's text is kept, and only tokens are replaced: those names, casts between bytes and text,
+and the names that DuckDB would take for keywords or fold to lower case.
 """
 
 from __future__ import annotations
