@@ -81,6 +81,7 @@ METRICS = (
         table_lag_records="Records that the topic's table lacks",
         table_lag_seconds="The age of the oldest of them",
         table_missed_records="Records that were deleted before the topic's table had them",
+        table_error_rows="Rows of the topic's table that lack values of their records",
     ),
     *_gauges(
         "function",
@@ -208,9 +209,11 @@ def _topics(view: StateView, names: dict[int, str], now_ms: int) -> Iterator[_Ro
                         "table_lag_records": topic.table_progress.lag_records,
                         "table_lag_seconds": topic.table_progress.lag_ms // 1000,
                         "table_missed_records": topic.table_progress.missed_records,
+                        "table_error_rows": topic.table_progress.error_rows,
                     }
                 is_late = topic.table_progress.lag_ms > _LATE_TABLE_MS
-                yield _Row((is_late, topic.used_bytes + topic.offset_bytes), (tenant, name), values)
+                alerts = is_late or topic.table_progress.error_rows > 0
+                yield _Row((alerts, topic.used_bytes + topic.offset_bytes), (tenant, name), values)
 
 
 def _topic_functions(view: StateView, names: dict[int, str]) -> Iterator[TopicRecord]:

@@ -82,7 +82,8 @@ class GatewayClient:
 
     def claim_table(self) -> streams_pb2.TopicRecord | None:
         """Claims a topic whose records this gateway must copy to the topic's table, if any."""
-        topic = self._metadata.call(methods.CLAIM_TABLE, streams_pb2.TableClaim(), self._deadline_s)
+        claim = streams_pb2.TableClaim(is_new_writer=True)
+        topic = self._metadata.call(methods.CLAIM_TABLE, claim, self._deadline_s)
         return topic if topic.id else None
 
     def report_table(self, report: streams_pb2.TableReport) -> None:

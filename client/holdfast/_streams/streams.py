@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -12,6 +13,7 @@ from holdfast._streams.values import (
     Appended,
     Fetched,
     GroupOffset,
+    TableProgress,
     TopicInfo,
     check_topic_has,
     group_offset_of,
@@ -19,7 +21,14 @@ from holdfast._streams.values import (
 )
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.reencoding import set_redundancy
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSkew
+from holdfast.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    VersionSkew,
+)
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.reasons import Reason
@@ -41,6 +50,7 @@ from holdfast_proto import streams_pb2 as pb
 
 _OFFSET_MAX = 2**63 - 1
 _WAIT_S_MAX = 3600
+_POLL_S = 0.2
 _SETTING_NAMES = (*SETTINGS, "partitions", "retention_ms", "retention_bytes", "max_batch_bytes")
 
 
@@ -86,6 +96,8 @@ class Streams:
         table_interval_ms: int | None = None,
         table_hold_ms: int | None = None,
         function_hold_ms: int | None = None,
+        table_mode: str | None = None,
+        table_schema_registry: str | None = None,
     ) -> TopicInfo:
         """Creates a topic. Raises AlreadyExists. `TopicInfo` explains the other settings.
 
@@ -120,6 +132,8 @@ class Streams:
             "table_interval_ms": table_interval_ms,
             "table_hold_ms": table_hold_ms,
             "function_hold_ms": function_hold_ms,
+            "table_mode": table_mode,
+            "table_schema_registry": table_schema_registry,
         }
         request = _request(name, properties, settings, audit)
         request.exist_ok = bool(exist_ok)
@@ -144,6 +158,30 @@ class Streams:
         request = _request(name, properties, settings, audit)
         set_redundancy(request, redundancy, force)
         return _confirmed(self._change(methods.UPDATE_TOPIC, request), request)
+
+    def reparse_table(self, name: str, *, timeout: float = 600.0) -> TableProgress:
+        """Parses the error rows of a topic's table again, as `Topic.reparse_table` does."""
+        if not timeout >= 0:
+            raise InvalidArgument(f"timeout is {timeout!r}, and must not be negative")
+        request, end_s = _request(name), time.monotonic() + timeout
+        request.reparse_table = True
+        asked = info = info_of(self._change(methods.UPDATE_TOPIC, request))
+        if not (info.table_progress and info.table_progress.reparse_at_ms):
+            raise VersionSkew("parsing error rows again on metadata nodes", VERSION, "0.4.0")
+        what = f"parsing the error rows of {asked.table} again"
+        while (progress := info.table_progress) and (info.id, info.table) == (
+            asked.id,
+            asked.table,
+        ):
+            if not progress.reparse_at_ms:
+                return progress
+            if progress.problem:
+                raise FailedPrecondition(f"{what} has failed, and is retried: {progress.problem}")
+            if time.monotonic() >= end_s:
+                raise DeadlineExceeded(f"{what} takes over {timeout:g} s, and goes on")
+            time.sleep(_POLL_S)
+            info = self.describe(name)
+        raise FailedPrecondition(f"{what} has stopped: topic {name!r} no longer has that table")
 
     def delete(self, name: str) -> None:
         """Deletes a topic with its records and committed offsets. Raises NotFound."""

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from holdfast._streams.consumer import PARTITION_BYTES, Consumer, check_same_topic, records_from
 from holdfast._streams.streams import Streams
-from holdfast._streams.values import Position, TopicInfo
+from holdfast._streams.values import Position, TableProgress, TopicInfo
 from holdfast._volumes.batcher import checked, split_by_size
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
@@ -87,6 +87,20 @@ class Topic:
             **settings,
         )
         return info
+
+    def reparse_table(self, *, timeout: float = 600.0) -> TableProgress:
+        """Parses the error rows of the topic's table again, and returns the progress afterwards.
+
+        Call it after you have corrected the table's schema. It needs `manage` on the topic.
+
+        Args:
+            timeout: The seconds to wait. The work goes on after that time.
+
+        Raises:
+            FailedPrecondition: The topic has no table, or the table cannot be written.
+            DeadlineExceeded: The time is up.
+        """
+        return self._streams.reparse_table(self.name, timeout=timeout)
 
     def produce(
         self,

@@ -44,6 +44,14 @@ class TableProgress:
     """The number of records that were deleted before they reached the table."""
     problem: str
     """Why the copy makes no progress. Empty if there is no problem."""
+    error_rows: int = 0
+    """The number of rows that lack values of their records. `_record_error` has their reasons."""
+    error_example: str = ""
+    """One of those reasons."""
+    reparse_at_ms: int = 0
+    """When `Topic.reparse_table` was called, until that work is complete. Otherwise 0."""
+    activity: str = ""
+    """The long work that the copy waits for, such as the rewrite of a column. It is no failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +79,10 @@ class TopicInfo:
         table_hold_ms: How much longer records are kept while the table lacks them: 7 days.
         function_hold_ms: How much longer retention keeps records that a function has yet to
             handle: 7 days.
+        table_mode: "append", the default, gives each record a row. With "upsert", the table has
+            the latest value of each key. It can only change together with `table`.
+        table_schema_registry: The URL of the registry that has the schemas of values in
+            Confluent's framing. "" means none.
     """
 
     name: str
@@ -109,6 +121,8 @@ class TopicInfo:
     table_progress: TableProgress | None = None
     """The progress of the copy to `table`, or None if the topic has no table."""
     function_hold_ms: int = 7 * 86_400_000
+    table_mode: str = "append"
+    table_schema_registry: str = ""
 
 
 class Position(NamedTuple):

@@ -16,6 +16,10 @@ UNLIMITED_MS = 2**63 - 1
 LOG_APPEND_TIME = "LogAppendTime"
 _NAME = r'[^."/\\?#%\x00-\x1f]{1,200}'
 _TABLE = re.compile(rf'(?:"([^"]+)"|([^".]+))((?:\.{_NAME}){{2,8}})')
+_REGISTRY = re.compile(
+    r"https?://([\w.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?(/[\w.~%:+=,-]*)*", re.ASCII
+)
+_REGISTRY_CHARACTERS_MAX = 500
 
 
 class Setting(NamedTuple):
@@ -45,6 +49,8 @@ SETTINGS = {
     "table_interval_ms": Setting(None, 10_000, least=100, most=900_000),
     "table_hold_ms": Setting(None, 7 * 86_400_000),
     "function_hold_ms": Setting(None, 7 * 86_400_000),
+    "table_mode": Setting(None, "append", ("append", "upsert")),
+    "table_schema_registry": Setting(None, ""),
 }
 
 
@@ -67,6 +73,13 @@ def _check(name: str, value: Any) -> None:
     if name == "table":
         if value != "":
             table_path(value)
+    elif name == "table_schema_registry":
+        is_short = isinstance(value, str) and len(value) <= _REGISTRY_CHARACTERS_MAX
+        if value != "" and not (is_short and _REGISTRY.fullmatch(value)):
+            raise InvalidArgument(  # The value is left out, because it may have a password.
+                f"{name} must be an http or https URL of at most {_REGISTRY_CHARACTERS_MAX} "
+                "characters, without a user, a password, a query or a fragment"
+            )
     elif isinstance(setting.default, int):
         check_integer(name, value, setting.least, setting.most)
     elif setting.choices and value not in setting.choices:

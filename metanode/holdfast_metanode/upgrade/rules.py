@@ -23,6 +23,9 @@ _LEASES_AND_UNDELETE = frozenset(
     WriteOperation.Kind.Value(name)
     for name in ("ACQUIRE_LEASE", "EXTEND_LEASE", "RESUME_LEASE", "RELEASE_LEASE", "UNDELETE")
 )
+_NEW_TOPIC_SETTINGS = frozenset(("function_hold_ms", "table_mode", "table_schema_registry"))
+NEW_REPORT_FIELDS = ("error_rows", "error_example", "reparsed_at_ms", "activity")
+"""The fields of a `TableReport` that need the rule `tracks_error_rows`."""
 
 
 def _since(level: int) -> Any:
@@ -88,6 +91,9 @@ class Rules:
     """Refuses to change an object behind a symbolic link, or to copy from an unfinished import."""
     revokes_tickets: bool = _since(11)
     """Data nodes learn of revoked keys, and keys and triggers store the API key that made them."""
+    tracks_error_rows: bool = _since(11)
+    """Claims and reports of topics' tables have their new fields, and a report leaves a table
+    queued that has become due during its pass."""
 
     def knows(self, kind: int) -> bool:
         """Returns whether a kind of file operation exists at this level."""
@@ -125,8 +131,13 @@ def level_of(command: Command) -> int:
     if name in _BEFORE_SERVING:
         return 1
     if name in ("create_topic", "update_topic"):
-        given = settings.given(getattr(command, name).request.settings)
-        is_new = "function_hold_ms" in settings.without_defaults(given)
+        request = getattr(command, name).request
+        given = settings.without_defaults(settings.given(request.settings))
+        is_new = request.reparse_table or not _NEW_TOPIC_SETTINGS.isdisjoint(given)
+    elif name == "claim_table":
+        is_new = command.claim_table.is_new_writer
+    elif name == "report_table":
+        is_new = any(it.name in NEW_REPORT_FIELDS for it, _ in command.report_table.ListFields())
     elif name == "recovery":
         is_new = command.recovery.accept or command.recovery.is_beside_metadata
     else:

@@ -54,6 +54,8 @@ _SETTING_OF_OPTION = {
     "table_name": "table",
     "table_interval": "table_interval_ms",
     "table_hold": "table_hold_ms",
+    "table_mode": "table_mode",
+    "table_schema_registry": "table_schema_registry",
     "function_hold": "function_hold_ms",
 } | {it: it for it in ("partitions", "audit", "cleanup_policy", "timestamp_type", "redundancy")}
 
@@ -132,6 +134,13 @@ TableInterval = Annotated[
 TableHold = Annotated[
     int | None, _time_option("How much longer records stay that the table lacks; at first 7d.")
 ]
+TableMode = Annotated[
+    str | None,
+    typer.Option(help="A row for each record, as at first, or each key.", metavar="append|upsert"),
+]
+TableRegistry = Annotated[
+    str | None, typer.Option(help="The schema registry of the values; '' for none.", metavar="URL")
+]
 FunctionHold = Annotated[
     int | None, _time_option("How much longer records stay that a function lacks; at first 7d.")
 ]
@@ -163,6 +172,8 @@ def create(
     table_name: Table = None,
     table_interval: TableInterval = None,
     table_hold: TableHold = None,
+    table_mode: TableMode = None,
+    table_schema_registry: TableRegistry = None,
     function_hold: FunctionHold = None,
 ) -> None:
     """Create a topic.
@@ -196,6 +207,8 @@ def update(
     table_name: Table = None,
     table_interval: TableInterval = None,
     table_hold: TableHold = None,
+    table_mode: TableMode = None,
+    table_schema_registry: TableRegistry = None,
     function_hold: FunctionHold = None,
 ) -> None:
     """Change the settings of a topic. Partitions can only be added.
@@ -255,6 +268,27 @@ def describe(context: typer.Context, name: Name, as_json: AsJson = False) -> Non
         say("")
         lags = [(it.group, it.partition, it.offset, it.lag) for it in offsets]
         table(("group", "partition", "committed", "lag"), lags)
+
+
+@app.command("reparse")
+def reparse(
+    context: typer.Context,
+    name: Name,
+    timeout: Annotated[
+        int | None, _time_option("How long to wait; by default 10m. The work then goes on.")
+    ] = None,
+) -> None:
+    """Parse the error rows of a topic's table again, after its schema has been corrected.
+
+    Example: [bold]holdfast topic reparse events[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        topic = cluster.topic(name)
+        before = topic.describe().table_progress
+        after = topic.reparse_table(timeout=600 if timeout is None else timeout / 1000)
+    had = counted(before.error_rows if before else 0, "error row")
+    example = f", such as: {after.error_example}" if after.error_rows else ""
+    say(f"the table of {name} had {had}, and now has {after.error_rows}{example}")
 
 
 @app.command("delete")
@@ -398,6 +432,14 @@ def _print_topics(infos: list[TopicInfo]) -> None:
     for info in infos:
         if (progress := info.table_progress) and progress.problem:
             say(f"the table of {info.name} waits: {progress.problem}")
+        if progress and progress.activity:
+            say(f"the table of {info.name} is busy: {progress.activity}")
+        if progress and progress.error_rows:
+            rows = counted(progress.error_rows, "error row")
+            say(f"the table of {info.name} has {rows}, such as: {progress.error_example}")
+            say(
+                f"  correct its schema and run `holdfast topic reparse {info.name}`, or delete them"
+            )
         if progress and progress.missed_records:
             missed = counted(progress.missed_records, "record")
             say(f"the table of {info.name} has missed {missed}: deleted before it had them")

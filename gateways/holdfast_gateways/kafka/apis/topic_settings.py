@@ -45,6 +45,8 @@ OF_TABLES = {
     "iceberg.table": "table",
     "iceberg.commit.interval.ms": "table_interval_ms",
     "iceberg.retention.hold.ms": "table_hold_ms",
+    "iceberg.table.mode": "table_mode",
+    "iceberg.schema.registry.url": "table_schema_registry",
 }
 """Maps the settings of a topic's Iceberg table to the arguments of `Topic.configure`. Kafka lacks
 these settings, so they are listed only if set."""
@@ -59,7 +61,10 @@ DEFINITIONS = {
         if it.kafka_name
     },
     _OFFSETS_RETENTION: Definition(INT, None, 1),
-    **{name: Definition(STRING if it == "table" else LONG, None) for name, it in OF_TABLES.items()},
+    **{  # Any text passes here, because `check_settings` refuses a password without quoting it.
+        name: Definition(LONG if it.endswith("_ms") else STRING, None, pattern="(?s).*")
+        for name, it in OF_TABLES.items()
+    },
     "cleanup.policy": Definition(LIST, "delete"),
     "retention.ms": Definition(LONG, limits.RETENTION_MS_DEFAULT, -1),
     "retention.bytes": Definition(LONG, -1, -_LONG_MAX - 1),

@@ -85,6 +85,7 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
     """Changes the settings that the request has. Partitions can only be added."""
     topic = _open(change, command, Action.MANAGE)
     table = topic.settings.table
+    topic_tables.check_update(topic, command.request)
     _apply_settings(topic, command.request)
     set_audit_level(change, change.caller_of(command.principal), topic, command.request)
     with topic_tables.adding_key(change, command):

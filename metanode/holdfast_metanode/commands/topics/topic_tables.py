@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from holdfast_kvstore.errors import HoldfastError, InvalidArgument
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
 from holdfast_kvstore.functions import used_offsets
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.settings import settings_of, table_path
@@ -26,8 +26,24 @@ from holdfast_proto import streams_pb2 as pb
 _CLAIM_MS = 30_000
 """How long a claim lasts without a report, before another gateway may take over."""
 _RETRY_MS, _RETRY_MS_MAX = 5000, 160_000
+_RECOUNT_MS = 60_000
+"""How often the error rows of an up-to-date table are counted, since users may delete them."""
 _FAILURES_MAX = 32
 _PROBLEM_CHARACTERS_MAX = 1000
+
+
+def check_update(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
+    """Raises unless a request fits the table that a topic has so far."""
+    old, new = settings_of(topic), request.settings
+    table = new.table if new.HasField("table") else old.table
+    if request.reparse_table and not table:
+        raise FailedPrecondition(f"topic {topic.name!r} has no table")
+    if table and table == old.table and new.table_mode not in ("", old.table_mode):
+        raise InvalidArgument(
+            f"table {table} is written in the mode {old.table_mode!r}: to change table_mode, also "
+            "set table to the name of a new table",
+            reason=Reason.INVALID_SETTING,
+        )
 
 
 @contextmanager
@@ -72,6 +88,9 @@ def set_table(change: Change, log: TopicLog, command: records.TopicCommand, befo
         progress = topic.table_progress
         progress.access_key = command.table_key.info.id or progress.access_key
         progress.problem, progress.failures = "", 0
+        if command.request.reparse_table:
+            last_ms = max(progress.reparse_at_ms, progress.reparsed_at_ms)
+            progress.reparse_at_ms = max(change.now_ms, last_ms + 1)
         _measure_lag(change, log)
         table_progress.queue_at(change.writer, topic, change.now_ms)
 
@@ -84,10 +103,12 @@ def end_table(change: Change, topic: pb.TopicRecord) -> None:
 
 
 @declare("claim_table")
-def claim_table(change: Change, _: pb.TableClaim) -> records.Result:
+def claim_table(change: Change, claim: pb.TableClaim) -> records.Result:
     """Claims and returns the topic whose table has waited longest for an update."""
-    if (topic := table_progress.first_due(change.reader, change.now_ms)) is None:
+    topic = table_progress.first_due(change.reader, change.now_ms, claim.is_new_writer)
+    if topic is None:
         return records.Result()
+    topic.has_new_table_writer |= claim.is_new_writer
     table_progress.queue_at(change.writer, topic, change.now_ms + _CLAIM_MS)
     topics.put_topic(change.writer, topic)
     return records.Result(topic=topic)
@@ -109,17 +130,33 @@ def report_table(change: Change, report: pb.TableReport) -> records.Result:
             progress.failures = 0  # One unreadable partition must not delay the others.
             log.trim_by(number, now_ms)
             log.compact_by(number, now_ms)
-    progress.problem = report.problem[:_PROBLEM_CHARACTERS_MAX]
+    _note_outcome(progress, report)
     _measure_lag(change, log)
     progress.failures = min(progress.failures + 1, _FAILURES_MAX) if report.problem else 0
+    # The pass may have missed what has made the table due again since its claim.
+    is_due = change.rules().tracks_error_rows and 0 < progress.due_ms <= now_ms
     due_ms = 0
     if report.problem:
         due_ms = now_ms + min(_RETRY_MS << progress.failures - 1, _RETRY_MS_MAX)
+    elif is_due or progress.activity or progress.reparse_at_ms:
+        due_ms = now_ms
     elif progress.behind_since_ms:
         due_ms = max(now_ms, progress.behind_since_ms + settings_of(topic).table_interval_ms)
-    table_progress.queue_at(change.writer, topic, due_ms)
+    is_idle = not due_ms and progress.error_rows > 0
+    table_progress.queue_at(change.writer, topic, now_ms + _RECOUNT_MS if is_idle else due_ms)
+    progress.is_idle = is_idle
     log.save()
     return records.Result()
+
+
+def _note_outcome(progress: pb.TableProgress, report: pb.TableReport) -> None:
+    progress.problem = report.problem[:_PROBLEM_CHARACTERS_MAX]
+    progress.activity = report.activity[:_PROBLEM_CHARACTERS_MAX]
+    if report.HasField("error_rows"):
+        progress.error_rows = report.error_rows
+        progress.error_example = report.error_example[:_PROBLEM_CHARACTERS_MAX]
+    if 0 < progress.reparse_at_ms == report.reparsed_at_ms:
+        progress.reparse_at_ms, progress.reparsed_at_ms = 0, report.reparsed_at_ms
 
 
 def _measure_lag(change: Change, log: TopicLog) -> None:

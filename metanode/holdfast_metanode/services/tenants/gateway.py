@@ -14,6 +14,7 @@ from holdfast_metanode.services.calls.refusals import count_reported
 from holdfast_metanode.state.access import find_access_key
 from holdfast_metanode.state.streams.table_progress import first_due
 from holdfast_metanode.state.view import StateView
+from holdfast_metanode.upgrade.rules import NEW_REPORT_FIELDS
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import gateway_pb2 as pb
@@ -74,15 +75,18 @@ class GatewayService(GatewayServicer):
         member = self._member
         member.require_leader()
         with member.machine.view() as view:
-            if first_due(view.reader, member.clock.unix_ms()) is None:
+            is_new = request.is_new_writer and view.rules().tracks_error_rows
+            if first_due(view.reader, member.clock.unix_ms(), is_new) is None:
                 return streams.TopicRecord()
-        claim = records.Command(claim_table=streams.TableClaim())
+        claim = records.Command(claim_table=streams.TableClaim(is_new_writer=is_new))
         return (await member.proposer.propose(claim)).topic
 
     @not_audited
     async def ReportTable(self, request: streams.TableReport, context: Any) -> streams.TableClaim:
         self._member.require_leader()
         request.DiscardUnknownFields()
+        for name in () if self._member.rules().tracks_error_rows else NEW_REPORT_FIELDS:
+            request.ClearField(name)
         await self._member.proposer.propose(records.Command(report_table=request))
         return streams.TableClaim()
 
