@@ -166,13 +166,12 @@ class Streams:
         request, end_s = _request(name), time.monotonic() + timeout
         request.reparse_table = True
         asked = info = info_of(self._change(methods.UPDATE_TOPIC, request))
-        if not (info.table_progress and info.table_progress.reparse_at_ms):
+        if asked.table_progress is None or not asked.table_progress.reparse_at_ms:
             raise VersionSkew("parsing error rows again on metadata nodes", VERSION, "0.4.0")
         what = f"parsing the error rows of {asked.table} again"
-        while (progress := info.table_progress) and (info.id, info.table) == (
-            asked.id,
-            asked.table,
-        ):
+        while (info.id, info.table) == (asked.id, asked.table):
+            progress = info.table_progress
+            assert progress is not None
             if not progress.reparse_at_ms:
                 return progress
             if progress.problem:

@@ -27,6 +27,7 @@ from holdfast_gateways.tables.data_files import write_data_files
 from holdfast_gateways.tables.history import main_branch
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of
+from holdfast_gateways.tables.position_deletes import target_of
 from holdfast_gateways.tables.snapshots import (
     MANIFEST_ENTRIES,
     SnapshotWriter,
@@ -235,18 +236,16 @@ class Compaction:
         return [entry for manifest in chosen for entry in self._entries[manifest]]
 
     def _is_rewritable(self, manifest: m.ManifestFile) -> bool:
-        return (
-            manifest.content == m.ManifestContent.DATA
-            and self._io.owns(manifest.manifest_path)
-            and can_write_spec(self._metadata, manifest.partition_spec_id)
-        )
+        is_own = self._io.owns(manifest.manifest_path)
+        return is_own and can_write_spec(self._metadata, manifest.partition_spec_id)
 
     def _changes(self, manifests: list[m.ManifestFile]) -> _Changes:
         """Writes the new manifests. Raises ConditionFailed if a rewritten file has gone."""
         changes = _Changes()
         by_spec: dict[int, list[m.ManifestFile]] = defaultdict(list)
         for manifest in filter(self._is_rewritable, manifests):
-            by_spec[manifest.partition_spec_id].append(manifest)
+            if manifest.content == m.ManifestContent.DATA:
+                by_spec[manifest.partition_spec_id].append(manifest)
         found = []
         for spec_id, all_of_spec in by_spec.items():
             files = {it: [e.data_file for e in self._live([it], it.content)] for it in all_of_spec}
@@ -263,11 +262,17 @@ class Compaction:
             raise ConditionFailed("another writer has changed files that were being merged")
         gone = {file.file_path for file in self.removed}
         needed = set(chain.from_iterable(self._deleted[it] for it in self._deleted.keys() - gone))
+        obsolete = {it.data_file for it in self._deletes} - needed
         for manifest in manifests if self.can_rewrite and self.removed else ():
-            deletes = [it.data_file for it in self._live([manifest], m.ManifestContent.DELETES)]
-            if manifest.content == m.ManifestContent.DELETES and needed.isdisjoint(deletes):
-                changes.replaced.add(manifest)
-                changes.dropped_deletes += deletes
+            entries = self._live([manifest], m.ManifestContent.DELETES)
+            dropped = [it.data_file for it in entries if it.data_file in obsolete]
+            spec_id, is_mixed = manifest.partition_spec_id, len(dropped) < len(entries)
+            if is_mixed and dropped and self._is_rewritable(manifest):
+                changes.written += self._writer.manifests(spec_id, entries, (), obsolete)
+            elif is_mixed or manifest.content == m.ManifestContent.DATA:
+                continue
+            changes.replaced.add(manifest)
+            changes.dropped_deletes += dropped
         return changes
 
     # ------------------------------------------------------------------------ the commit
@@ -304,10 +309,12 @@ class Compaction:
         is_ancestor = any(it.snapshot_id == start for it in main_branch(state.metadata))
         if not is_ancestor and any(it.snapshot_id == start for it in state.metadata.snapshots):
             raise ConditionFailed("another writer has rolled the table back, or replaced it")
-        # The delete files must be unchanged. A new one would not apply to the merged files. If one
-        # was removed, the merged files would lack the rows that it no longer deletes.
+        # The rewritten files' deletes must be unchanged. A new one would not apply to the merged
+        # files. If one was removed, the merged files would lack the rows that it no longer deletes.
         now = self._live(manifests, m.ManifestContent.DELETES)
-        if self.removed and {it.data_file for it in now} != {it.data_file for it in self._deletes}:
+        changed = {it.data_file for it in now} ^ {it.data_file for it in self._deletes}
+        paths = {None, *(it.file_path for it in self.removed)}  # None stands for any file.
+        if self.removed and not paths.isdisjoint(map(target_of, changed)):
             raise ConditionFailed("another writer has deleted rows")
 
     def _updates(

@@ -112,6 +112,17 @@ class BaseCatalog(MetastoreCatalog):
         """Does nothing, so that pyiceberg cannot delete any file that the metadata log names."""
 
 
+class DeleteManifestWriter(m.ManifestWriterV2):
+    """Writes a manifest of delete files. pyiceberg writes only those of data files."""
+
+    def content(self) -> m.ManifestContent:
+        return m.ManifestContent.DELETES
+
+    @property
+    def _meta(self) -> dict[str, str]:
+        return super()._meta | {"content": "deletes"}
+
+
 class Planner(ManifestGroupPlanner):
     """A planner that uses a file's bounds for strings and bytes only if the file has one row group.
 
@@ -440,6 +451,12 @@ def _writes_and_reads_files() -> bool:
     return not file.upper_bounds and batch["f"].to_pylist() == [1.0]
 
 
+def _marks_delete_manifests() -> bool:
+    files, metadata = _memory(), _with_history()
+    DeleteManifestWriter(metadata.spec(), metadata.schema(), files, 1, "null").__enter__()
+    return b"content\x0edeletes" in files.content
+
+
 def _leaves_metadata_files_alone() -> bool:
     files, properties = _memory(), {"write.metadata.delete-after-commit.enabled": "true"}
     files.content, new = b"old", _table(pa.schema({"n": pa.int64()}), **properties)
@@ -464,5 +481,6 @@ _PROBES: dict[str, Callable[[], bool]] = {
     "truncated_bytes": _truncates_large_bytes,
     "partial_bounds": _distrusts_partial_bounds,
     "data_files": _writes_and_reads_files,
+    "delete_manifests": _marks_delete_manifests,
     "old_metadata_files": _leaves_metadata_files_alone,
 }

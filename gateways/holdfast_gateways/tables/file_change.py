@@ -1,11 +1,11 @@
-"""The snapshot that adds data files to a table, and removes others."""
+"""The snapshot that adds data files and delete files to a table, and removes others."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
-from pyiceberg.manifest import DataFile, ManifestContent, ManifestEntry, ManifestFile
+from pyiceberg.manifest import DataFile, ManifestEntry, ManifestFile
 from pyiceberg.table import TableProperties
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollector
@@ -13,7 +13,13 @@ from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollec
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.file_io import VolumeFileIO
 from holdfast_gateways.tables.own_files import entries_of
-from holdfast_gateways.tables.snapshots import MANIFEST_ENTRIES, SnapshotWriter, can_write_spec
+from holdfast_gateways.tables.position_deletes import target_of
+from holdfast_gateways.tables.snapshots import (
+    MANIFEST_ENTRIES,
+    SnapshotWriter,
+    can_write_spec,
+    is_data,
+)
 
 _MERGED_MANIFESTS_MIN = 100
 _BLIND = "holdfast.blind-append"
@@ -25,7 +31,7 @@ def is_blind(snapshot: Snapshot) -> bool:
 
 
 class FileChange:
-    """Adds and removes given files in one snapshot.
+    """Adds and removes given files in one snapshot. A data file's own delete files go with it.
 
     pyiceberg selects the files to remove by a filter, and needs two steps.
     """
@@ -42,20 +48,24 @@ class FileChange:
         self._rewritten: dict[int, list[ManifestEntry]] = defaultdict(list)
         self.writer = SnapshotWriter(metadata, io)
         self.gone: set[DataFile] = set()
+        """Those of the files to remove that the table has."""
+        self._dropped: set[DataFile] = set()
         manifests = self._parent.manifests(io) if self._parent else []
         manifests = [it for it in manifests if it.has_added_files() or it.has_existing_files()]
         merged, wanted = self._to_merge(manifests), set(removed or ())
+        paths = {it.file_path for it in wanted}
         for manifest in manifests:
-            if manifest.content != ManifestContent.DATA:
-                self._kept += [] if removed is None else [manifest]
-                continue
+            is_writable = can_write_spec(metadata, manifest.partition_spec_id)
             is_read = removed is None or wanted or manifest in merged
             entries = entries_of(manifest, io) if is_read else []
             gone = [it.data_file for it in entries if removed is None or it.data_file in wanted]
             self.gone.update(gone)
+            if is_writable:
+                gone += [it.data_file for it in entries if target_of(it.data_file) in paths]
+            self._dropped.update(gone)
             if not gone and manifest not in merged:
                 self._kept.append(manifest)
-            elif len(gone) < len(entries) or can_write_spec(metadata, manifest.partition_spec_id):
+            elif len(gone) < len(entries) or is_writable:
                 self._rewritten[manifest.partition_spec_id] += entries
 
     def _to_merge(self, manifests: list[ManifestFile]) -> set[ManifestFile]:
@@ -70,25 +80,31 @@ class FileChange:
         is_enabled = properties.flag(self._metadata, properties.MERGE_ENABLED, True)
         return small if is_enabled and len(small) >= least else set()
 
-    def write(self, is_append: bool, is_blind: bool) -> Snapshot:
-        metadata, spec_id = self._metadata, self._metadata.default_spec_id
-        manifests = self.writer.manifests(
-            spec_id, self._rewritten.pop(spec_id, ()), self._added, self.gone
-        )
-        for spec_id, entries in self._rewritten.items():
-            manifests += self.writer.manifests(spec_id, entries, (), self.gone)
+    def write(
+        self, is_append: bool, is_blind: bool, facts: Mapping[str, str] | None = None
+    ) -> Snapshot:
+        """Writes the manifests, and returns the snapshot. Its summary also has `facts`."""
+        metadata, manifests = self._metadata, []
+        spec_of = {
+            it: metadata.default_spec_id if is_data(it) else it.spec_id for it in self._added
+        }
+        for spec_id in sorted({*spec_of.values(), *self._rewritten}):
+            added = [it for it in self._added if spec_of[it] == spec_id]
+            manifests += self.writer.manifests(
+                spec_id, self._rewritten[spec_id], added, self._dropped
+            )
         limit = metadata.properties.get(TableProperties.WRITE_PARTITION_SUMMARY_LIMIT, 0)
         counts = SnapshotSummaryCollector(int(limit))
         schema, specs = metadata.schema(), metadata.specs()
         for file in self._added:
-            counts.add_file(file, schema, specs[metadata.default_spec_id])
-        for file in self.gone:
+            counts.add_file(file, schema, specs[spec_of[file]])
+        for file in self._dropped:
             counts.remove_file(file, schema, specs[file.spec_id])
-        operation = Operation.OVERWRITE if self._added else Operation.DELETE
+        operation = Operation.OVERWRITE if any(map(is_data, self._added)) else Operation.DELETE
         return self.writer.snapshot(
             self._parent,
             metadata.next_sequence_number(),
             manifests + self._kept,
-            Operation.APPEND if is_append else operation,
-            counts.build() | ({_BLIND: "true"} if is_blind else {}),
+            Operation.APPEND if is_append and all(map(is_data, self._added)) else operation,
+            counts.build() | ({_BLIND: "true"} if is_blind else {}) | dict(facts or {}),
         )

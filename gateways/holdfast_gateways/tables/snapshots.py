@@ -5,6 +5,8 @@ from __future__ import annotations
 import uuid
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 
 from pyiceberg import manifest as m
 from pyiceberg.table import update as u
@@ -18,8 +20,10 @@ from pyiceberg.table.snapshots import (
 )
 
 from holdfast.errors import HoldfastError
+from holdfast_gateways.tables.corrections import DeleteManifestWriter
 from holdfast_gateways.tables.file_io import VolumeFileIO
 from holdfast_gateways.tables.properties import folder_of
+from holdfast_kvstore.runtime.grouping import grouped
 
 MANIFEST_ENTRIES = 2000
 """The most entries in a new manifest. A manifest with less than half as many counts as small."""
@@ -45,11 +49,15 @@ class SnapshotWriter:
         new = [m.ManifestEntry.from_args(data_file=it) for it in added]
         new_ids = set(map(id, new))  # Compare by identity, because a table can list one path twice.
         entries = sorted([*new, *old], key=lambda it: repr(it.data_file.partition))
-        layout = metadata.format_version, metadata.specs()[spec_id], metadata.schema()
-        for start in range(0, len(entries), MANIFEST_ENTRIES):
+        layout = metadata.specs()[spec_id], metadata.schema()
+        data = [it for it in entries if is_data(it.data_file)]
+        deletes = [it for it in entries if not is_data(it.data_file)]
+        of_data = partial(m.write_manifest, metadata.format_version)
+        for part in chain(grouped(data, MANIFEST_ENTRIES), grouped(deletes, MANIFEST_ENTRIES)):
             file = self._io.new_output(self._new_location(f"{uuid.uuid4()}-m0.avro"))
-            with m.write_manifest(*layout, file, self._snapshot_id, "deflate") as writer:
-                for entry in entries[start : start + MANIFEST_ENTRIES]:
+            kind = of_data if is_data(part[0].data_file) else DeleteManifestWriter
+            with kind(*layout, file, self._snapshot_id, "deflate") as writer:
+                for entry in part:
                     if id(entry) in new_ids:
                         writer.add(entry)
                     elif entry.data_file in removed:
@@ -99,6 +107,11 @@ class SnapshotWriter:
         folder = folder_of(self._metadata, self._io, "metadata")
         self._written.append(self._io.location_of(f"{folder}/{name}"))
         return self._written[-1]
+
+
+def is_data(file: m.DataFile) -> bool:
+    """Returns False for a delete file."""
+    return file.content == m.DataFileContent.DATA
 
 
 def delete_files(io: VolumeFileIO, locations: Iterable[str]) -> None:

@@ -29,6 +29,7 @@ UNDONE = {
     "truncated_bytes": (TruncateTransform, "pyarrow_transform", corrections._TRUNCATE),
     "partial_bounds": (corrections.Planner, "_build_metrics_evaluator", None),
     "data_files": (pyiceberg.io.pyarrow, "_dataframe_to_data_files", None),
+    "delete_manifests": (corrections.DeleteManifestWriter, "_meta", None),
     "old_metadata_files": (corrections.BaseCatalog, "_delete_old_metadata", None),
 }
 """What to set, or with None to delete, so that pyiceberg behaves as without the correction."""

@@ -86,7 +86,7 @@ class GatewayService(GatewayServicer):
         self._member.require_leader()
         request.DiscardUnknownFields()
         for name in () if self._member.rules().tracks_error_rows else NEW_REPORT_FIELDS:
-            request.ClearField(name)
+            request.ClearField(name)  # type: ignore[arg-type]
         await self._member.proposer.propose(records.Command(report_table=request))
         return streams.TableClaim()
 
