@@ -8,6 +8,7 @@ import resource
 import shutil
 from collections.abc import Container
 from pathlib import Path
+from typing import Any
 
 import tomli_w
 
@@ -111,10 +112,12 @@ def data_node_config(
     return _write(folder, text)
 
 
-def gateway_config(directory: ClusterDirectory, ports: Ports, gateway: str) -> Path:
+def gateway_config(
+    directory: ClusterDirectory, layout: LocalLayout, ports: Ports, gateway: str
+) -> Path:
     """Writes the configuration of a gateway into its folder."""
     folder = directory.daemon(f"gateway-{gateway}")
-    settings = {
+    settings: dict[str, Any] = {
         "gateway": gateway,
         "members": ",".join(map(loopback, ports.metadata)),
         "listen": loopback(ports.gateways[gateway]),
@@ -126,6 +129,8 @@ def gateway_config(directory: ClusterDirectory, ports: Ports, gateway: str) -> P
             for name in GATEWAYS[gateway].needs
         },
     }
+    if GATEWAYS[gateway].extra == "tables":
+        settings["options"]["schema_registry"] = list(layout.schema_registries)
     return _write(folder, tomli_w.dumps(settings))
 
 
@@ -182,10 +187,12 @@ def _create_sparse(path: Path, size_bytes: int) -> None:
         os.close(descriptor)
 
 
-def gateway_process(directory: ClusterDirectory, ports: Ports, gateway: str) -> DaemonProcess:
+def gateway_process(
+    directory: ClusterDirectory, layout: LocalLayout, ports: Ports, gateway: str
+) -> DaemonProcess:
     """Writes a gateway's configuration, and returns its process, which is not started yet."""
     name = f"gateway-{gateway}"
-    config = gateway_config(directory, ports, gateway)
+    config = gateway_config(directory, layout, ports, gateway)
     config.with_name("ready").unlink(missing_ok=True)
     log = directory.path / f"{name}.log"
     return DaemonProcess(name, f"holdfast_gateways.{gateway}", config, log)

@@ -15,7 +15,7 @@ from holdfast.errors import InvalidArgument
 _MODULES_OF_EXTRA = {
     "": (),
     "streams": ("kio",),
-    "tables": ("duckdb", "pyarrow", "pyiceberg"),
+    "tables": ("duckdb", "fastavro", "pyarrow", "pyiceberg"),
     "vectors": ("lance", "pyarrow"),
 }
 

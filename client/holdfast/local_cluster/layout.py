@@ -81,6 +81,8 @@ class LocalLayout:
     """The OIDC issuers that roles may trust, as in the metadata nodes' `identity.issuers`."""
     scan_delay_ms: int = 0
     """The metadata nodes' `scan.delay_ms` and `scan.retry_ms`; 0 keeps their defaults."""
+    schema_registries: Sequence[str] = ()
+    """The values of --schema-registry for the SQL gateway and the Iceberg catalog."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "serve", select_gateways(self.serve))

@@ -68,6 +68,7 @@ def local(
     serve: Sequence[str] = (),
     tls: bool = False,
     encryption: bool = False,
+    schema_registries: Sequence[str] = (),
 ) -> LocalCluster:
     """Returns a cluster on this machine for notebooks and tests, with daemons as child processes.
 
@@ -90,6 +91,7 @@ def local(
         serve: The gateways to run, such as `["grpc"]`. See `LocalCluster.gateway_address`.
         tls: Whether data nodes require TLS over TCP.
         encryption: Whether flash and metadata are encrypted at rest.
+        schema_registries: The URLs of the schema registries that topics' tables may use.
 
     Raises:
         InvalidArgument: An argument is out of range.
@@ -107,6 +109,7 @@ def local(
         serve=serve,
         tls=tls,
         encryption=encryption,
+        schema_registries=schema_registries,
     )
     return LocalCluster(layout, directory)
 
@@ -254,7 +257,7 @@ class LocalCluster:
             config = data_node_config(directory, self.layout, ports, node)
             self.data_nodes.append(self._daemon(f"data-{node}", "holdfast_datanode", config))
         self.gateways = {
-            name: gateway_process(directory, ports, name) for name in self.layout.serve
+            name: gateway_process(directory, self.layout, ports, name) for name in self.layout.serve
         }
         say(f"starting {len(self.members)} metadata node(s)")
         for daemon in self.members:

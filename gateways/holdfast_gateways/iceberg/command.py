@@ -8,6 +8,7 @@ import typer
 
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_gateways.runtime.options import SchemaRegistries
 from holdfast_kvstore.settings.option_parsers import size_option
 
 S3Url = Annotated[
@@ -39,6 +40,7 @@ def create(
     s3_url: S3Url = "",
     maintenance_memory: MaintenanceMemory = 2 << 30,
     worker_memory: WorkerMemory = 4 << 30,
+    schema_registry: SchemaRegistries = None,
 ) -> Gateway:
     """Serve the Iceberg REST catalog until SIGTERM.
 
@@ -51,4 +53,4 @@ def create(
     from holdfast_gateways.tables.maintainer import MaintenanceLimits
 
     maintenance = MaintenanceLimits(memory_bytes=maintenance_memory)
-    return IcebergGateway(config, s3_url, maintenance, worker_memory)
+    return IcebergGateway(config, s3_url, maintenance, worker_memory, schema_registry or ())

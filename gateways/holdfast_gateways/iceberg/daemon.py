@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from urllib.parse import parse_qsl, unquote_plus
 
@@ -22,6 +23,7 @@ from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers, has_
 from holdfast_gateways.tables.corrections import require_sound_pyiceberg
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
 from holdfast_gateways.tables.topics.job import TopicTables
+from holdfast_gateways.tables.topics.registry import AllowedRegistries
 from holdfast_kvstore.objects.access import token_of
 from holdfast_kvstore.runtime.http import Response
 
@@ -48,7 +50,9 @@ class IcebergGateway(HttpGateway):
         s3_url: str,
         maintenance: MaintenanceLimits | None = None,
         memory_bytes: int = WORKER_MEMORY_BYTES,
+        registries: Sequence[str] = (),
     ) -> None:
+        self._registries = AllowedRegistries(registries)
         if not re.fullmatch(r"https?://[^/\s@]+/?", s3_url):
             raise ConfigInvalid(
                 "pass --s3-url with the S3 gateway's URL, such as https://s3.example.com:7320"
@@ -63,7 +67,7 @@ class IcebergGateway(HttpGateway):
     def listen(self) -> str:
         self.run_job(self._maintainer, 10)
         if self.upstream.token is not None:
-            self.run_job(TopicTables(self, self._maintainer), 10)
+            self.run_job(TopicTables(self, self._maintainer, self._registries), 10)
         self.run(self._workers.pool.start, self._workers.pool.stop)
         return super().listen()
 

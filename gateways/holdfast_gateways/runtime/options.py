@@ -12,6 +12,14 @@ Advertise = Annotated[
         show_default="the listen address",
     ),
 ]
+SchemaRegistries = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="A schema registry that topics' tables may use. `file:PATH` names a file with one on "
+        "each line, where a URL may have USER:PASSWORD@. Repeatable.",
+        metavar="[TENANT=]URL",
+    ),
+]
 ConnectionsMax = Annotated[
     int, typer.Option(help="Open connections; further ones wait.", min=1, max=65_536)
 ]

@@ -11,7 +11,7 @@ import typer
 from holdfast.errors import ConfigInvalid
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
-from holdfast_gateways.runtime.options import Advertise
+from holdfast_gateways.runtime.options import Advertise, SchemaRegistries
 from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
 QueriesMax = Annotated[
@@ -45,6 +45,7 @@ def create(
     query_timeout: QueryTimeout = 600.0,
     query_spill: QuerySpill = 32 << 30,
     spill_dir: SpillDir = None,
+    schema_registry: SchemaRegistries = None,
 ) -> Gateway:
     """Serve SQL over Arrow Flight SQL until SIGTERM.
 
@@ -67,4 +68,4 @@ def create(
         spill_bytes=query_spill,
         spill_directory=str(spill_dir or ""),
     )
-    return SqlGateway(config, limits, advertise)
+    return SqlGateway(config, limits, advertise, registries=schema_registry or ())

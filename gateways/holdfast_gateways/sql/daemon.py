@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import time
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 
@@ -31,6 +31,7 @@ from holdfast_gateways.sql.protocol import Job, QueryLimits
 from holdfast_gateways.sql.runner import CallRunner
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
 from holdfast_gateways.tables.topics.job import TopicTables
+from holdfast_gateways.tables.topics.registry import AllowedRegistries
 from holdfast_kvstore.objects.access import split_token, token_of
 from holdfast_kvstore.security.audit import (
     ADDRESS_PATTERN,
@@ -67,6 +68,7 @@ class SqlGateway(RpcGateway):
         limits: What queries may use.
         advertise: The `host:port` at which clients reach it; by default the listen address.
         maintenance: What the maintenance of tables may use; by default a query's memory.
+        registries: The schema registries that topics' tables may use.
     """
 
     name = "sql"
@@ -77,7 +79,9 @@ class SqlGateway(RpcGateway):
         limits: QueryLimits,
         advertise: str = "",
         maintenance: MaintenanceLimits | None = None,
+        registries: Sequence[str] = (),
     ) -> None:
+        self._registries = AllowedRegistries(registries)
         check_advertised("sql", config, advertise)
         methods: Methods = {
             "Handshake": _handshake,
@@ -100,7 +104,7 @@ class SqlGateway(RpcGateway):
 
     def listen(self) -> str:
         self.run_job(self._maintainer, 10)
-        self.run_job(TopicTables(self, self._maintainer), 10)
+        self.run_job(TopicTables(self, self._maintainer, self._registries), 10)
         self.run(self._runner.start, self._runner.stop)
         return super().listen()
 

@@ -14,7 +14,7 @@ from holdfast_gateways.tables.maintainer import MaintenanceLimits
 
 
 @contextmanager
-def running_gateway(served, *tls_files, maintenance=None, **limits):
+def running_gateway(served, *tls_files, maintenance=None, registries=(), **limits):
     token = token_from_secret(f"file:{served.secret_path}")
     config = GatewayConfig(
         Upstream(served.address, metadata_s=60, token=token),
@@ -22,7 +22,9 @@ def running_gateway(served, *tls_files, maintenance=None, **limits):
         grace_s=0,
     )
     maintenance = maintenance or MaintenanceLimits(delay_s=3600)
-    gateway = SqlGateway(config, QueryLimits(**limits), maintenance=maintenance)
+    gateway = SqlGateway(
+        config, QueryLimits(**limits), maintenance=maintenance, registries=registries
+    )
     gateway.url = f"grpc+{'tls' if tls_files else 'tcp'}://{gateway.start()}"
     try:
         yield gateway

@@ -70,6 +70,9 @@ Serve = Annotated[
 Issuers = Annotated[
     list[str] | None, repeatable("--issuer", "An OIDC issuer that roles may trust", "URL")
 ]
+Registries = Annotated[
+    list[str] | None, repeatable("--schema-registry", "A registry that topics may use", "URL")
+]
 ContextOutput = Annotated[
     Path | None,
     path_option(
@@ -96,6 +99,7 @@ def up(
     ] = "",
     serve: Serve = None,
     issuers: Issuers = None,
+    schema_registries: Registries = None,
     context: ContextOutput = None,
     detach: Annotated[
         bool,
@@ -122,6 +126,7 @@ def up(
         rdma_device=rdma_device,
         serve=serve or (),
         issuers=[{"url": url} for url in issuers or ()],
+        schema_registries=schema_registries or (),
     )
     if temporary and data is not None:
         raise InvalidArgument("--data keeps the cluster, and --temporary deletes it: pass only one")

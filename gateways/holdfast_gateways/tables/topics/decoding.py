@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from typing import Any, NamedTuple
-from uuid import UUID
 
 import numpy as np
 import pyarrow as pa
@@ -51,8 +50,6 @@ def decoded(records: pa.Table, registry: Registry | None, as_changes: bool) -> D
     frames = {
         at: (it[:5], it[5:]) for at, it in zeros.items() if registry or (it[5:] and any(it[:5]))
     }
-    if registry:
-        frames |= _framed_by_headers(_array(records[marks.HEADERS]), values)
     if not frames and not as_changes:
         return Decoded(records, values, [], None)
     decoder, plain = _Decoder(registry, as_changes), {}
@@ -105,9 +102,9 @@ class _Decoder:
                 self._readers[frame] = f"the schema cannot be used: {error}"
 
     def _reader(self, frame: bytes) -> AvroReader | str | None:
-        if not self._registry or not (name := _schema_name(frame)):
+        if not self._registry or len(frame) < 5 or not 0 < int.from_bytes(frame) < 1 << 31:
             return "it starts with no valid schema id"
-        schemas = self._registry.schemas(f"schemas/{'guids' if frame[0] else 'ids'}/{name}")
+        schemas = self._registry.schemas(int.from_bytes(frame))
         if (kind := schemas[-1][0]) == "AVRO":
             return AvroReader([text for _, text in schemas])
         return None if kind == "JSON" else f"its format is {kind}, and only Avro and JSON are read"
@@ -160,28 +157,8 @@ class _Decoder:
         return _replaced(keys, {at: texts.get(it, it) for at, it in found.items()})
 
 
-def _framed_by_headers(headers: pa.Array, values: pa.Array) -> dict[int, tuple[bytes, bytes]]:
-    """Returns the frame and the value of each record that names its schema in a header."""
-    names, frames = pc.list_flatten(headers).flatten()
-    is_frame = pc.equal(names, "__value_schema_id")
-    rows = pc.list_parent_indices(headers).filter(is_frame)
-    found = zip(
-        *(it.to_pylist() for it in (rows, frames.filter(is_frame), values.take(rows))), strict=True
-    )
-    return {at: (frame, value) for at, frame, value in found if frame and value is not None}
-
-
-def _schema_name(frame: bytes) -> str:
-    """Returns the id or the GUID in a frame, or "" if it has neither."""
-    if len(frame) == 17 and frame[0] == 1:
-        return str(UUID(bytes=frame[1:]))
-    return (
-        str(number) if len(frame) == 5 and 0 < (number := int.from_bytes(frame)) < 1 << 31 else ""
-    )
-
-
 def _reason(error: Exception, frame: bytes) -> str:
-    schema = f" with the schema {name}" if (name := _schema_name(frame)) else ""
+    schema = f" with the schema id {int.from_bytes(frame)}" if frame else ""
     why = "it ends too early" if isinstance(error, EOFError) else str(error)
     return f"the value cannot be read{schema}: {why}"[:500].encode(errors="replace").decode()
 

@@ -11,6 +11,7 @@ from holdfast_gateways.runtime.announcer import DEADLINE_S
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_gateways.tables.maintainer import Maintainer
 from holdfast_gateways.tables.passes import Outcome, PassRunner, failure
+from holdfast_gateways.tables.topics.registry import AllowedRegistries
 from holdfast_gateways.tables.topics.writer import write_table
 from holdfast_kvstore.objects.access import token_of
 from holdfast_kvstore.runtime.jobs import Job
@@ -27,6 +28,7 @@ _KEYS_MAX = 16_384
 _SET_AGAIN = "set the topic's table again, with a valid key"
 _KEY_ENDED = f"its key was revoked or has expired: {_SET_AGAIN}"
 _SECRET_RETIRED = f"its key was made with a cluster secret that has been retired: {_SET_AGAIN}"
+_TEXTS = {"problem": "reason", "error_example": "error_example", "activity": "activity"}
 _LOG = structlog.get_logger("gateway")
 
 
@@ -35,8 +37,11 @@ class TopicTables(Job):
 
     name = "write-topic-tables"
 
-    def __init__(self, gateway: Gateway, maintainer: Maintainer) -> None:
+    def __init__(
+        self, gateway: Gateway, maintainer: Maintainer, allowed: AllowedRegistries
+    ) -> None:
         super().__init__()
+        self._allowed = allowed
         self._client = gateway.connect_as_gateway(DEADLINE_S)
         self._metrics, self._maintainer, limits = gateway.metrics, maintainer, maintainer.limits
         write = partial(write_table, limits.memory_bytes)
@@ -59,7 +64,11 @@ class TopicTables(Job):
         if not self.is_stopping:
             self._metrics.observe("write_topic_table", outcome.get("error", OK), None)
             report.offsets.extend(outcome.get("offsets", ()))
-            report.problem = outcome.get("reason", "").encode(errors="replace").decode()
+            for name, key in _TEXTS.items():
+                setattr(report, name, outcome.get(key, "").encode(errors="replace").decode())
+            report.reparsed_at_ms = outcome.get("reparsed_at_ms") or 0
+            if outcome.get("error_rows") is not None:
+                report.error_rows = outcome["error_rows"]
             if report.problem and report.problem != topic.table_progress.problem:
                 _LOG.warning(
                     "cannot write a topic's table", topic=topic.name, reason=report.problem
@@ -79,7 +88,9 @@ class TopicTables(Job):
             return failure("Unauthenticated", _SECRET_RETIRED)
         self._keys.put(key_id, (tenant, secret))
         key = token_of(key_id, secret)
-        claim = topic.name, key_id, topic.table_progress.failures
+        progress = topic.table_progress
+        access = self._allowed.access(tenant, topic.settings.table_schema_registry)
+        claim = topic.name, key_id, progress.failures, progress.reparse_at_ms, access
         outcome = self._runner.run(tenant, key, claim, lambda: self.is_stopping)
         if outcome.get("error") == "Unauthenticated":
             self._keys.pop(key_id)  # Later passes then ask about it without an audited refusal.

@@ -18,7 +18,7 @@ from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.waiting import in_thread
 
 _ENTRY = re.compile(r"(?:([^=/]+)=)?(https?://)(?:(\S+)@)?(\S+)", re.IGNORECASE)
-_URL = re.compile(r"(https?)://([\w.-]+|\[[\da-f:]+\])(?::(\d{1,5}))?(/[\w.~%:/-]*)?", re.I | re.A)
+_URL = re.compile(r"(?ai)(https?)://([\w.-]+|\[[\da-f:]+\])(?::(\d{1,5}))?(/[\w.~%:/-]*)?")
 _REQUEST_S, _PASS_S, _MISSES_S = 10.0, 40.0, 10.0
 """The time for one request, for all requests of a pass, and for those that find no schema."""
 _RESPONSE_BYTES_MAX, _REFERENCES_MAX = 4 << 20, 100
@@ -80,8 +80,8 @@ class Registry:
         self._tenant, self._url, self._headers = tenant, url, headers
         self._spent_s = self._missed_s = 0.0
 
-    def schemas(self, path: str) -> list[tuple[str, str]]:
-        """Returns the format and text of the schema at `path`, after those that it refers to.
+    def schemas(self, schema_id: int) -> list[tuple[str, str]]:
+        """Returns the format and text of a schema, after those that it refers to.
 
         Raises ValueError if there is no such schema, and Unavailable if the registry fails.
         """
@@ -99,7 +99,7 @@ class Registry:
                     visit(other)
             found.append((kind, document["schema"]))
 
-        visit(path)
+        visit(f"schemas/ids/{schema_id}")
         return found
 
     def _body(self, path: str) -> bytes:
@@ -126,7 +126,7 @@ class Registry:
         self._missed_s += max(took_s, _MISSES_S / 100)
         if status == 200 and len(body) == _RESPONSE_BYTES_MAX:
             raise ValueError("it is larger than 4 MiB")
-        if status == 404 and (document.get("error_code") in _NOT_FOUND or "/guids/" in path):
+        if status == 404 and document.get("error_code") in _NOT_FOUND:
             raise ValueError(f"the registry does not have {path}")
         raise Unavailable(f"the schema registry {self._url} sent no schema (HTTP status {status})")
 

@@ -111,7 +111,9 @@ def _logical(value: Any, schema: dict[str, Any]) -> Any:
         if meaning in _DECIMALS:
             return _decimal(value, _scale(schema))
         return str(UUID(bytes=value)) if meaning == "uuid" else f"\\x{value.hex()}"
-    return float(str(np.float32(value))) if schema["type"] == "float" else value
+    if schema["type"] == "float":
+        return float(str(np.float32(value)))  # The shortest decimal form: 0.1, not 0.10000000149.
+    return float(value) if schema["type"] == "double" else value  # Connect writes "NaN".
 
 
 def _decimal(unscaled: bytes, scale: int) -> str:
@@ -177,7 +179,7 @@ class AvroReader:
         }
 
     def convert(self, value: Any, schema: dict[str, Any]) -> Any:
-        """Also counts names and nulls. They take no input, so a tiny value could have any number."""
+        """Also counts names and nulls, of which a tiny value could have any number."""
         self._left_bytes -= schema["text_bytes"]
         if self._left_bytes < 0:
             raise ValueError("it expands to more than 256 times its size")
