@@ -100,7 +100,7 @@ def records_of(values, keys=None, errors=None):
     return pa.table(columns)
 
 
-def record(name, **fields):
+def record(name, /, **fields):
     """Returns the Avro schema of a record."""
     fields = [{"name": name, "type": kind} for name, kind in fields.items()]
     return {"type": "record", "name": name, "fields": fields}

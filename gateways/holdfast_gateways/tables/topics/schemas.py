@@ -186,7 +186,9 @@ class AvroReader:
         return _logical(value, schema)
 
 
+def _hook(value: Any, schema: Any, _: object) -> Any:
+    return schema["reader"].convert(value, schema)
+
+
 for _kind in ("null", "int", "long", "float", "bytes", "fixed", "enum", "record", "error"):
-    fastavro.read.LOGICAL_READERS[f"{_kind}-{_HOOK}"] = lambda value, schema, _: schema[
-        "reader"
-    ].convert(value, schema)
+    fastavro.read.LOGICAL_READERS[f"{_kind}-{_HOOK}"] = _hook
