@@ -74,7 +74,7 @@ mod _native {
     #[pymodule_export]
     use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports, rdma_subnets};
     #[pymodule_export]
-    use crate::record_columns::RecordColumns;
+    use crate::record_columns::{RecordColumns, split_json};
     #[pymodule_export]
     use crate::records::{
         KeyMap, compress_records, decompress_records, inspect_batch, place_batches, read_record,

@@ -1,10 +1,10 @@
-//! Converts record batches into columns.
+//! Converts record batches and JSON values into columns.
 
-use holdfast_records::{self as records, Column, Kind};
+use holdfast_records::{self as records, Column, Kind, Shape, ValueColumns};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyTuple};
 
 use crate::buffers::bytes_of;
 use crate::records::raised;
@@ -13,17 +13,66 @@ use crate::records::raised;
 /// it triples in size because invalid UTF-8 in headers is replaced.
 const BYTES_MAX: usize = 256 << 20;
 
-/// A column's name, type, precision, scale, whether it is required, and its children.
+/// The description of a column into which JSON values go.
 #[derive(FromPyObject)]
-struct Field(String, String, u8, u8, bool, Vec<Field>);
+pub struct Field {
+    name: String,
+    path: String,
+    id: i32,
+    kind: String,
+    digits: (u8, u8),
+    is_required: bool,
+    is_inferred: bool,
+    children: Vec<Field>,
+}
 
 impl From<Field> for Column {
-    fn from(Field(name, kind, precision, scale, is_required, children): Field) -> Self {
-        let children = children.into_iter().map(Self::from).collect();
-        let mut column = Self::new(&name, Kind::named(&kind, precision, scale), children);
-        column.is_required = is_required;
-        column
+    fn from(field: Field) -> Self {
+        let kind = Kind::named(&field.kind, field.digits.0, field.digits.1);
+        let children = field.children.into_iter().map(Self::from).collect();
+        Self {
+            path: field.path,
+            id: field.id,
+            is_required: field.is_required,
+            is_inferred: field.is_inferred,
+            ..Self::new(&field.name, kind, children)
+        }
     }
+}
+
+/// Splits JSON objects into columns. `offsets` says where each of them starts in `texts`.
+#[pyfunction]
+pub fn split_json<'py>(
+    py: Python<'py>,
+    fields: Vec<Field>,
+    offsets: PyBuffer<i64>,
+    texts: PyBuffer<u8>,
+    bytes_max: usize,
+) -> PyResult<(Vec<Bound<'py, PyTuple>>, Bound<'py, PyDict>)> {
+    let fields = fields.into_iter().map(Column::from).collect();
+    let mut columns = ValueColumns::new(fields, bytes_max.min(BYTES_MAX));
+    let (offsets, texts) = (offsets.to_vec(py)?, bytes_of(&texts)?);
+    for &[start, end] in offsets.array_windows() {
+        let text = texts.get(start as usize..end as usize);
+        if !columns.add(text.ok_or_else(|| PyValueError::new_err("an offset is out of range"))?) {
+            break;
+        }
+    }
+    let ((columns, shapes), by_id) = (columns.finish(), PyDict::new(py));
+    for (id, shape) in shapes {
+        by_id.set_item(id, exported_shape(py, shape)?)?;
+    }
+    Ok((exported(py, columns)?, by_id))
+}
+
+fn exported_shape(py: Python<'_>, shape: Shape) -> PyResult<Bound<'_, PyTuple>> {
+    let (mut fields, by_name) = (Vec::from_iter(shape.fields), PyDict::new(py));
+    fields.sort_by_key(|(_, (position, _))| *position);
+    for (name, (_, field)) in fields {
+        by_name.set_item(name, exported_shape(py, field)?)?;
+    }
+    let element = shape.element.map(|it| exported_shape(py, *it));
+    (shape.kinds, by_name, element.transpose()?, shape.width).into_pyobject(py)
 }
 
 /// Gathers the records of batches in columns.
@@ -33,17 +82,16 @@ pub struct RecordColumns(Option<records::RecordColumns>);
 #[pymethods]
 impl RecordColumns {
     #[new]
-    #[pyo3(signature = (fields, bytes_max, expanded_bytes_max, rows_max=None, refusal=None))]
+    #[pyo3(signature = (bytes_max, expanded_bytes_max, rows_max=None, keeps_bad_batches=false))]
     fn new(
-        fields: Option<Field>,
         bytes_max: usize,
         expanded_bytes_max: usize,
         rows_max: Option<usize>,
-        refusal: Option<String>,
+        keeps_bad_batches: bool,
     ) -> Self {
-        let (fields, bytes_max) = (fields.map(Column::from), bytes_max.min(BYTES_MAX));
-        let mut columns = records::RecordColumns::new(fields, bytes_max, expanded_bytes_max);
-        (columns.rows_max, columns.refusal) = (rows_max.unwrap_or(usize::MAX), refusal);
+        let mut columns = records::RecordColumns::new(bytes_max.min(BYTES_MAX), expanded_bytes_max);
+        columns.rows_max = rows_max.unwrap_or(usize::MAX);
+        columns.keeps_bad_batches = keeps_bad_batches;
         Self(Some(columns))
     }
 

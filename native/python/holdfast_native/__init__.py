@@ -74,6 +74,7 @@ from holdfast_native._native import (
     rdma_ports,
     rdma_subnets,
     read_record,
+    split_json,
 )
 
 __all__ = [
@@ -150,4 +151,5 @@ __all__ = [
     "rdma_ports",
     "rdma_subnets",
     "read_record",
+    "split_json",
 ]

@@ -974,24 +974,30 @@ def place_batches(
 ) -> list[tuple[int, int]]:
     """Sets offsets and times in `data`. Returns each batch's end position and end offset."""
 
-_Field: TypeAlias = tuple[str, str, int, int, bool, Sequence[_Field]]
 _Column: TypeAlias = tuple[str, str, bytes, bytes, bytes, list[_Column]]
+_Shape: TypeAlias = tuple[list[str], dict[str, _Shape], _Shape | None, int]
+
+def split_json(
+    fields: Sequence[Any], offsets: Buffer, texts: Buffer, bytes_max: int
+) -> tuple[list[_Column], dict[int, _Shape]]:
+    """Splits JSON objects into about `bytes_max` of columns. `offsets` has 64-bit integers.
+
+    A field has the attributes `name`, `path`, `id`, `kind`, `digits` (precision and scale),
+    `is_required`, `is_inferred` and `children`. The columns are a struct of the fields, a map of
+    the fields without a column, the errors, and the names of the columns with misfits. By field
+    id, the shapes describe what did not fit: its kinds, fields, elements and most fields at once.
+    """
 
 @final
 class RecordColumns:
-    """Gathers the records of batches in columns. With `fields`, it splits JSON values into them.
-
-    A field has a name, a type, a precision, a scale, whether it is required, and its children.
-    With `refusal`, each value stays as bytes, and that is its error.
-    """
+    """Gathers the records of batches in columns."""
 
     def __new__(
         cls,
-        fields: _Field | None,
         bytes_max: int,
         expanded_bytes_max: int,
         rows_max: int | None = None,
-        refusal: str | None = None,
+        keeps_bad_batches: bool = False,
     ) -> Self: ...
     def add(self, data: Buffer, partition: int, start: int, end: int) -> int | None:
         """Returns the offset of the first record for which there is no room, if any."""

@@ -1,7 +1,7 @@
 """How the values of records become columns. Python's `json` and pyiceberg are the oracles."""
 
 import json
-import random
+import math
 import uuid
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -16,7 +16,6 @@ from holdfast._streams import inspecting
 from holdfast.errors import FailedPrecondition
 from holdfast_kvstore.streams.batches import Contents, seal, summarize
 from holdfast_kvstore.streams.records import CODECS
-from tests.support.rounds import draw_seed
 
 
 def test_a_row_has_all_of_its_record(pair):
@@ -47,14 +46,14 @@ def test_types_are_inferred_and_new_fields_add_columns(pair):
     first = {"n": 1, "price": 10, "ok": True, "at": "2026-01-01", "user": {"id": 2**63 - 1}}
     pair.produce(first, {"price": 2.5, "later": None, "tags": [], "more": {}})
     pair.write()
-    assert list(pair.types()) == list(first)
+    assert list(pair.types()) == [*first, "tags", "more"]
     assert list(pair.types().values())[:4] == ["long", "double", "boolean", "string"]
     second = {"N": 2.0, "later": "é\n", "tags": [{"a": [1]}], "user": {"name": "x"}, "a.b-c": 1}
     pair.produce(b"\xef\xbb\xbf \n" + json.dumps(second).encode(), {"tags": [{"b": False}, None]})
     pair.write()
     assert pair.fields() == [
         first | {"user": {"id": 2**63 - 1, "name": None}},
-        {"price": 2.5},
+        {"price": 2.5, "tags": [], "more": []},
         {
             "n": 2,
             "later": "é\n",
@@ -67,52 +66,32 @@ def test_types_are_inferred_and_new_fields_add_columns(pair):
     assert not any(row["_record_value"] or row["_record_error"] for row in pair.rows())
 
 
-MISFITS = {
-    '{"new": 1, "n": "1"}': 'field "n" has a string that does not fit its type long',
-    '{"n": 1.5}': 'field "n" has a number',
-    '{"n": 9223372036854775808}': 'field "n" has a number',
-    '{"x": 9007199254740993}': 'field "x" has a number that does not fit its type double',
-    '{"x": 1e999}': 'field "x" has a number',
-    '{"s": 5}': 'field "s" has a number that does not fit its type string',
-    '{"o": {"fresh": 1, "i": [1]}}': 'field "o.i" has an array',
-    '{"mixed": [1, "a"]}': 'field "mixed" has a string',
-    '{"n": 1, "N": 2}': 'field "n" occurs twice',
-    '{"o.i": 1}': "the full name of another column",
-    '{"1": 1, "_1": 1}': "the full name of another column",
-    '{"_record_offset": 1}': "reserved",
-    '{"_deleted": true}': "reserved",
-    '{"__filename": "a"}': "reserved",
-    '{"": 1}': "needs a name",
-    '{"d":' * 17 + "1" + "}" * 17: "nested deeper than 16",
-    json.dumps({f"f{it}": 1 for it in range(1000)}): "would exceed 1000 columns",
-    '{"n": 1': "not valid JSON",
-    '{"n": 1}{"n": 2}': "not valid JSON",
-    '{"x": NaN}': "not valid JSON",
-    '{"s": "\\ud800"}': "not valid JSON",
-}
-
-
-def test_a_record_that_does_not_fit_is_kept_and_changes_no_column(pair):
-    good = {"n": 1, "x": 0.5, "s": "a", "o": {"i": 1}}
-    pair.produce(good)
-    pair.write()
-    types = pair.types()
-    others = ["plain text", "[1, 2]", "7", ""]
-    pair.produce(*MISFITS, *others, good)
-    pair.write()
-    assert pair.types() == types
-    assert pair.fields() == [good, *[{}] * (len(MISFITS) + len(others)), good]
+def test_a_value_that_is_no_json_object_is_kept_and_changes_no_column(pair):
+    invalid = [
+        '{"new": 1, "n": "x',
+        '{"n": 1.5}{"n": 2}',
+        "{'n': 1}",
+        '{"d":' * 300 + "1" + "}" * 300,
+    ]
+    others = ["plain text", "[1, 2]", "7", "", "\0" * 7 + "\7"]
+    pair.produce({"n": 1}, *invalid, *others, {"n": 2})
+    assert pair.write()["error_rows"] == len(invalid)
+    assert pair.types() == {"n": "long"}
+    assert pair.fields() == [{"n": 1}, *[{}] * (len(invalid) + len(others)), {"n": 2}]
     rows = pair.rows()[1:-1]
-    assert [it["_record_value"].decode() for it in rows] == [*MISFITS, *others]
-    for row, reason in zip(rows, MISFITS.values(), strict=False):
-        assert reason in row["_record_error"]
-    assert not any(it["_record_error"] for it in rows[len(MISFITS) :])
+    assert [it["_record_value"].decode() for it in rows] == [*invalid, *others]
+    assert all("not valid JSON" in it["_record_error"] for it in rows[: len(invalid)])
+    assert not any(it["_record_error"] for it in rows[len(invalid) :])
 
 
-def test_a_record_that_does_not_fit_widens_no_column(pair):
-    pair.produce({"n": 1}, '{"n": 1.5, "x": NaN}', {"n": 2**60})
-    pair.write()
-    assert pair.fields() == [{"n": 1}, {}, {"n": 2**60}]
+def test_text_that_is_not_unicode_costs_only_its_character(pair):
+    sent = [rb'{"n": 1, "s": "\\ud83d \ud83d\ude00 \ud83d"}', b'{"n": 2, "s": "caf\xe9"}']
+    pair.produce(*sent)
+    assert "not valid Unicode" in pair.write()["error_example"]
+    assert pair.fields() == [{"n": 1, "s": "\\ud83d 😀 \ufffd"}, {"n": 2, "s": "caf\ufffd"}]
+    assert [(it["_record_value"], it["_record_misfits"]) for it in pair.rows()] == [
+        (it, []) for it in sent
+    ]
 
 
 DECLARED = {
@@ -132,23 +111,23 @@ DECLARED = {
         pa.timestamp("us"),
         '"2026-01-02 03:04:05"',
         datetime.fromisoformat("2026-01-02 03:04:05"),
-        ['"2026-01-02T03:04:05+01:00"', '"1700000000"'],
+        ['"2026-01-02T25:04:05"', "20260102"],
     ),
     "instant": (
         pa.timestamp("us", "UTC"),
         '"1960-01-02T03:04:05.123456789+01:00"',
         datetime(1960, 1, 2, 2, 4, 5, 123_456, UTC),
-        ['"2026-01-02T03:04:05"', "1700000000", '"0001-01-01T00:00:00+01:00"'],
+        ['"yesterday"', "31536000000", '"0001-01-01T00:00:00+01:00"'],
     ),
     "id": (pa.uuid(), f'"{uuid.UUID(int=258)}"', uuid.UUID(int=258), ['"1-2-3-4-5"']),
-    "labels": (pa.map_(pa.string(), pa.int64()), '{"a": 1}', [("a", 1)], ['{"a": 1, "a": 2}']),
+    "labels": (pa.map_(pa.string(), pa.int64()), '{"a": 1}', [("a", 1)], ["[1]"]),
     "strict": (
         pa.struct([pa.field("must", pa.string(), nullable=False)]),
         '{"must": "x"}',
         {"must": "x"},
         ["{}", '{"must": null}'],
     ),
-    "raw": (pa.binary(), "null", None, ['"text"']),
+    "raw": (pa.binary(), r'"\\x00fF"', b"\0\xff", ['"text"', r'"\\x0"']),
     "fixed": (pa.binary(2), "null", None, ['"ab"']),
 }
 
@@ -158,12 +137,57 @@ def test_a_declared_table_decides_the_types(pair):
     table.update_spec().add_field("day", DayTransform(), "days").commit()
     fitting = ", ".join(f'"{name}": {it[1]}' for name, it in DECLARED.items())
     refused = [(name, text) for name, it in DECLARED.items() for text in it[3]]
-    pair.produce(f"{{{fitting}}}", *(f'{{"{name}": {text}}}' for name, text in refused))
-    pair.write()
+    sent = [f'{{"{name}": {text}, "other": 1}}' for name, text in refused]
+    pair.produce(f"{{{fitting}}}", *sent)
+    assert pair.write()["error_rows"] == len(refused)
     first, *others = pair.rows()
     assert {it: first[it] for it in DECLARED} == {name: it[2] for name, it in DECLARED.items()}
-    for row, (name, _) in zip(others, refused, strict=True):
+    for row, (name, _), text in zip(others, refused, sent, strict=True):
         assert row["_record_error"].startswith(f'field "{name}') and row[name] is None
+        assert (row["other"], row["_record_misfits"]) == (1, [name])
+        assert row["_record_value"].decode() == text
+
+
+def test_a_nested_misfit_costs_only_its_own_field(pair):
+    point = pa.struct({"x": pa.int64(), "y": pa.int64()})
+    pair.declare(pa.schema({"points": pa.list_(point), "counts": pa.map_(pa.string(), pa.int64())}))
+    pair.produce({"points": [{"x": 1, "y": "a"}, {"x": 2, "y": 3}], "counts": {"a": 0.5, "b": 2}})
+    pair.write()
+    assert pair.values() == [{"points": [{"x": 1}, {"x": 2, "y": 3}], "counts": {"b": 2}}]
+    (row,) = pair.rows()
+    assert row["_record_misfits"] == ["points", "counts"]
+    assert 'field "points.element.y" has a string' in row["_record_error"]
+
+
+def test_declared_columns_take_what_people_send(pair):
+    texts = pa.map_(pa.string(), pa.string())
+    pair.declare(pa.schema({"t": pa.string(), "m": texts, "n": pa.int64(), "x": pa.float64()}))
+    first = {"t": [{"a": None}], "m": {"a": "b", "c": 7}, "n": "9007199254740993", "x": -math.inf}
+    pair.produce(first, {"t": "plain", "x": "Infinity"})
+    assert not pair.write()["error_rows"]
+    assert pair.fields() == [
+        {"t": '[{"a": null}]', "m": [("a", "b"), ("c", "7")], "n": 2**53 + 1, "x": -math.inf},
+        {"t": "plain", "x": math.inf},
+    ]
+
+
+@pytest.mark.parametrize("zone", ["UTC", None])
+def test_event_time_in_any_spelling_partitions_the_table(pair, zone):
+    table = pair.declare(pa.schema({"at": pa.timestamp("us", zone)}))
+    table.update_spec().add_field("at", DayTransform(), "day").commit()
+    at = datetime(2027, 1, 15, 8, 0, 0, 250_000, UTC)
+    numbers = [1_800_000_000.25, *(1_800_000_000_250 * 1000**it for it in range(3))]
+    texts = ["08:00:00.25+00", "09:00:00.25+01", "13:30:00.25+05:30", "08:00:00.25"]
+    texts += ["00:00:00.25 -0800", "08:00:00.250 UTC"]
+    spellings = [*numbers, *map(str, numbers), *(f"2027-01-15 {it}" for it in texts)]
+    pair.produce(*({"at": it} for it in spellings), {"at": 1_800_086_400})
+    assert not pair.write()["error_rows"]
+    found = [it["at"].replace(tzinfo=UTC) for it in pair.rows()]
+    assert found == [at] * len(spellings) + [datetime(2027, 1, 16, 8, tzinfo=UTC)]
+    assert sorted(it.file.record_count for it in pair.load().scan().plan_files()) == [
+        1,
+        len(spellings),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -196,46 +220,3 @@ def test_a_batch_that_cannot_be_decoded_is_kept_whole(pair, library, monkeypatch
     kept, after = pair.rows()
     assert kept["_record_value"][21:] == huge[21:] and "record batch" in kept["_record_error"]
     assert (after["_record_offset"], after["n"]) == (2, 1)
-
-
-def draw_value(draw, depth=0):
-    kinds = [None, True, draw.randrange(-9, 9), draw.random(), "text" * draw.randrange(9)]
-    if depth < 3:
-        kinds += [[draw_value(draw, depth + 1)] * draw.randrange(3), draw_object(draw, depth + 1)]
-    return draw.choice(kinds)
-
-
-def draw_object(draw, depth=0):
-    """A name mostly has values of one type."""
-    values = [draw_value(draw, depth) for _ in range(draw.randrange(3))]
-    return {
-        type(it if draw.random() < 0.9 else 0).__name__ + draw.choice("ab"): it for it in values
-    }
-
-
-def without_empty(value):
-    if isinstance(value, dict):
-        pairs = ((name, without_empty(it)) for name, it in value.items())
-        return {name: it for name, it in pairs if it is not None} or None
-    if isinstance(value, list):
-        items = list(map(without_empty, value))
-        return items if any(it is not None for it in items) else None
-    return (isinstance(value, bool), value) if value is not None else None
-
-
-def test_each_random_record_is_in_its_columns_or_kept_as_bytes(pair):
-    print(f"seed {(seed := draw_seed())}")
-    draw = random.Random(seed)
-    sent = [draw_object(draw) for _ in range(600)]
-    pair.produce(*sent)
-    passes = 0
-    while pair.write(memory_bytes=16 << 18)["rows"]:
-        passes += 1
-    rows, typed = pair.rows(), 0
-    for value, row, fields in zip(sent, rows, pair.fields(), strict=True):
-        if row["_record_error"]:
-            assert json.loads(row["_record_value"]) == value and not fields
-        else:
-            typed += 1
-            assert without_empty(fields) == without_empty(value)
-    assert passes > 1 and typed > len(sent) / 2

@@ -39,7 +39,8 @@ def test_a_commit_whose_outcome_is_unknown(pair, monkeypatch, is_applied):
     with monkeypatch.context() as patch, suppress(OutcomeUnknown):
         patch.setattr(Warehouse, "commit_on", lose_the_reply)
         pair.write()
-    assert pair.write() == {"offsets": [1, 0, 0], "rows": 0 if is_applied else 1}
+    outcome = pair.write()
+    assert (outcome["offsets"], outcome["rows"]) == ([1, 0, 0], 0 if is_applied else 1)
     assert numbers(pair) == [1]
 
 

@@ -35,14 +35,15 @@ def test_odd_values_of_a_partition_are_stored_once(pair, kind, values):
     assert pair.fields() == [{"v": it} for it in values]
 
 
-def test_a_record_that_cannot_be_written_is_kept_as_bytes(pair):
+def test_a_value_that_no_partition_takes_costs_only_its_field(pair):
     partitioned(pair, pa.int32(), TruncateTransform(10))
-    pair.produce({"v": 1}, {"v": 2}, {"v": -(2**31)}, {"v": 3})
-    pair.produce({"v": 4}, {"नाम": 1, "न_x93Eम": 2}, partition=1)
+    pair.produce({"v": 1}, {"v": 2}, {"v": -(2**31), "w": 1}, {"v": 3})
+    pair.produce({"v": 4}, alike := {"नाम": 1, "न_x93Eम": 2}, partition=1)
     write_all(pair)
-    assert pair.fields() == [{"v": 1}, {"v": 2}, {}, {"v": 3}, {"v": 4}, {}]
+    assert pair.values() == [{"v": 1}, {"v": 2}, {"w": 1}, {"v": 3}, {"v": 4}, alike]
     low = pair.rows()[2]
-    assert low["_record_value"] == b'{"v": -2147483648}' and "too low" in low["_record_error"]
+    assert low["_record_value"] == b'{"v": -2147483648, "w": 1}'
+    assert "too low" in low["_record_error"] and low["_record_misfits"] == ["v"]
 
 
 @pytest.mark.full

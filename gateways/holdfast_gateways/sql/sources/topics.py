@@ -51,7 +51,7 @@ def _decoded(data: memoryview, partition: int, offsets: range) -> Iterator[pa.Re
     """Yields those records of whole record batches that have these offsets. Raises Corrupt."""
     start: int | None = offsets.start
     while start is not None:
-        gathered = RecordColumns(None, _DECODED_BYTES, EXPANDED_BYTES_MAX)
+        gathered = RecordColumns(_DECODED_BYTES, EXPANDED_BYTES_MAX)
         try:
             start = gathered.add(data, partition, start, offsets.stop)
         except RecordsError as error:

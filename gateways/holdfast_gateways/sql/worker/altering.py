@@ -17,7 +17,7 @@ from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.definitions import declared_schema
 from holdfast_gateways.sql.worker.row_changes import attempts, kept_changing
 from holdfast_gateways.tables.corrections import iceberg_schema
-from holdfast_gateways.tables.topics.columns import value_fields
+from holdfast_gateways.tables.topics.columns import check_schema
 
 _Fields = Sequence[t.NestedField]
 _WIDER = ((t.IntegerType(), t.LongType()), (t.FloatType(), t.DoubleType()))
@@ -44,7 +44,7 @@ def alter_columns(scope: Scope, name: Name, statement: Statement) -> None:
         new = transaction.table_metadata
         _check_mapping(metadata, new)
         if any(it.startswith("holdfast.topic.") for it in metadata.properties):
-            value_fields(new.schema())  # Raises if the table could not take the topic's records.
+            check_schema(new.schema())
         with suppress(CommitFailedException):
             transaction.commit_transaction()
             return

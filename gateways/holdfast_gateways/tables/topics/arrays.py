@@ -1,4 +1,4 @@
-"""Turns what `holdfast_native.RecordColumns` has gathered into Arrow arrays."""
+"""Turns the columns that `holdfast_native` has built into Arrow arrays."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pyarrow as pa
 
 
 class Column(NamedTuple):
-    """The buffers of one column, as `RecordColumns.finish` returns them."""
+    """The buffers of one column, as `RecordColumns.finish` and `split_json` return them."""
 
     name: str
     kind: str
@@ -39,10 +39,8 @@ def array_of(column: Column, kind: pa.DataType) -> pa.Array:
         small = pa.list_(kind.value_field)
         return pa.Array.from_buffers(small, rows, [valid, offsets], children=elements).cast(kind)
     values = _bits(column.values) if column.kind == "boolean" else pa.py_buffer(column.values)
-    if column.kind in ("string", "binary"):
-        small = pa.string() if column.kind == "string" else pa.binary()
-        if 1 not in column.valid:  # All null, as for any type that JSON cannot express.
-            return pa.nulls(rows, kind)
+    if column.kind in ("string", "json", "binary"):
+        small = pa.binary() if column.kind == "binary" else pa.string()
         return pa.Array.from_buffers(small, rows, [valid, offsets, values]).cast(kind)
     return pa.Array.from_buffers(kind, rows, [valid, values])
 

@@ -1,9 +1,8 @@
-"""The columns of a topic's table: those of the record, and those of its value's fields."""
+"""The columns of a topic's table that describe the record itself."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import count
+from collections.abc import Sequence
 from typing import Any
 
 import pyarrow as pa
@@ -11,14 +10,13 @@ import pyarrow.compute as pc
 from pyiceberg import types as t
 from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.schema import Schema, assign_fresh_schema_ids
-from pyiceberg.table.metadata import TableMetadata
 
 from holdfast.errors import FailedPrecondition
+from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.arrays import Column, array_of
 
 _TIMESTAMP_MS_END = 253_402_300_800_000
 """The start of the year 10000, which Python's readers cannot represent."""
-_PREFIX = "_record_"
 _HEADER = t.StructType(
     t.NestedField(1, "key", t.StringType()), t.NestedField(2, "value", t.BinaryType())
 )
@@ -35,102 +33,45 @@ _OF_RECORDS: dict[str, t.IcebergType] = {
 RECORD_SCHEMA = assign_fresh_schema_ids(
     Schema(
         *(
-            t.NestedField(at, _PREFIX + name, kind)
+            t.NestedField(at, marks.PREFIX + name, kind)
             for at, (name, kind) in enumerate(_OF_RECORDS.items(), 4)
         )
     )
 )
 """The schema with which a topic's table is created."""
-_INFERRED: dict[str, t.IcebergType] = {
-    "boolean": t.BooleanType(),
-    "long": t.LongType(),
-    "double": t.DoubleType(),
-    "string": t.StringType(),
-}
+MISFITS_COLUMN = t.NestedField(1, marks.MISFITS, t.ListType(2, t.StringType(), False))
+EXTRA_COLUMN = t.NestedField(3, marks.EXTRA, t.MapType(4, t.StringType(), 5, t.StringType(), False))
+OWN_COLUMNS = {it.name: it for it in (*RECORD_SCHEMA.fields, MISFITS_COLUMN, EXTRA_COLUMN)}
+"""All columns that take no field of the value. The last two are added when they are needed."""
 
 
-def value_fields(schema: Schema) -> Any:
-    """Returns the columns into which values go, as `RecordColumns` takes them.
-
-    Raises FailedPrecondition if the table could not take every record.
-    """
-    own = {it.name: it for it in RECORD_SCHEMA.fields}
+def check_schema(schema: Schema) -> None:
+    """Raises FailedPrecondition if a table with this schema could not take every record."""
     for field in schema.fields:
         if field.required:
             raise FailedPrecondition(
                 f"the table's column {field.name!r} is NOT NULL, so a record that does not fit "
                 "could not be kept: make it optional"
             )
-        if field.name in own and _described(field)[1:] != _described(own[field.name])[1:]:
+        if (own := OWN_COLUMNS.get(field.name)) and arrow_type(field) != arrow_type(own):
             raise FailedPrecondition(
-                f"the table's column {field.name!r} must have the type {own[field.name].field_type}"
+                f"the table's column {field.name!r} must have the type {own.field_type}"
             )
-    others = [_described(it) for it in schema.fields if it.name not in own]
-    return "", "struct", 0, 0, False, others
 
 
-def _described(field: t.NestedField) -> Any:
-    kind = field.field_type
-    name = str(kind).partition("<")[0].partition("(")[0]
-    digits = (kind.precision, kind.scale) if isinstance(kind, t.DecimalType) else (0, 0)
-    return field.name, name, *digits, field.required, list(map(_described, _children(kind)))
+def arrow_type(field: t.NestedField) -> pa.DataType:
+    """Returns the type in which pyiceberg writes a field."""
+    return schema_to_pyarrow(Schema(field), {}, False).types[0]
 
 
-def _children(kind: t.IcebergType) -> Sequence[t.NestedField]:
-    if isinstance(kind, t.ListType):
-        return [kind.element_field]
-    if isinstance(kind, t.MapType):
-        return [kind.key_field, kind.value_field]
-    return kind.fields if isinstance(kind, t.StructType) else ()
-
-
-def extended_schema(metadata: TableMetadata, fields: Column) -> Schema:
-    """Returns the table's schema with the record's columns, and with those of new fields."""
-    old, ids = metadata.schema(), count(metadata.last_column_id + 1)
-    lacking = Schema(*(it for it in RECORD_SCHEMA.fields if it.name not in old.column_names))
-    own = assign_fresh_schema_ids(lacking, lambda: next(ids)).fields
-    columns = _extended_fields([*old.fields, *own], fields, ids)
-    return Schema(*columns, schema_id=old.schema_id, identifier_field_ids=old.identifier_field_ids)
-
-
-def _extended_fields(
-    old: Sequence[t.NestedField], parent: Column, ids: Iterator[int]
-) -> list[t.NestedField]:
-    fields = {it.name: it for it in old}
-    for column in map(Column._make, parent.children):
-        field = fields.get(column.name)
-        if (kind := _extended(field.field_type if field else None, column, ids)) is not None:
-            field = field or t.NestedField(next(ids), column.name, kind)
-            fields[column.name] = field.model_copy(update={"field_type": kind})
-    return list(fields.values())
-
-
-def _extended(old: Any, column: Column, ids: Iterator[int]) -> t.IcebergType | None:
-    """Returns a column's type with its new fields, or None if it is new and has no typed value."""
-    if column.kind == "struct":
-        fields = _extended_fields(old.fields if old is not None else (), column, ids)
-        return t.StructType(*fields) if fields else old
-    if column.kind == "map":
-        value = _extended(old.value_type, Column._make(column.children[1]), ids)
-        return t.MapType(old.key_id, old.key_type, old.value_id, value, old.value_required)
-    if column.kind != "list":
-        return _INFERRED.get(column.kind) if old is None else old
-    element = _extended(old and old.element_type, Column._make(column.children[0]), ids)
-    if old is not None:
-        return t.ListType(old.element_id, element, old.element_required)
-    return None if element is None else t.ListType(next(ids), element, element_required=False)
-
-
-def rows_of(schema: Schema, topic: str, columns: Sequence[Column]) -> pa.Table:
-    """Returns what `RecordColumns` has gathered, in the schema that was extended for it."""
-    *of_records, fields = columns
-    found = {_PREFIX + it.name: it for it in of_records}
-    found |= {it.name: it for it in map(Column._make, fields.children)}
-    arrow, arrays = schema_to_pyarrow(schema, {}, False), []
+def records_of(topic: str, gathered: Sequence[Any]) -> pa.Table:
+    """Returns what `RecordColumns` has gathered, in the columns of `RECORD_SCHEMA`."""
+    found = {marks.PREFIX + it.name: it for it in map(Column._make, gathered)}
+    arrow, arrays = schema_to_pyarrow(RECORD_SCHEMA, {}, False), []
     for field in arrow:
-        if field.name == f"{_PREFIX}topic":
-            arrays.append(pa.repeat(pa.scalar(topic, field.type), len(fields.valid)))
-        elif field.name == f"{_PREFIX}timestamp":
+        if field.name == marks.TOPIC:
+            arrays.append(pa.repeat(pa.scalar(topic, field.type), len(found[marks.OFFSET].valid)))
+        elif field.name == marks.TIMESTAMP:
             times = array_of(found[field.name], pa.int64())
             is_time = pc.and_(pc.greater_equal(times, 0), pc.less(times, _TIMESTAMP_MS_END))
             arrays.append(pc.if_else(is_time, pc.multiply(times, 1000), None).cast(field.type))

@@ -1,22 +1,34 @@
-"""Writes the data files of one pass, and leaves none behind if the pass fails."""
+"""Reads the data files of a table, and writes those of one pass, which leaves none if it fails."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator
+from typing import Any, Self
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from pyiceberg.expressions import AlwaysTrue
+from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
 from pyiceberg.manifest import DataFile
+from pyiceberg.schema import Schema
+from pyiceberg.table import FileScanTask
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.transforms import IdentityTransform
 from pyiceberg.types import UUIDType
 
 from holdfast.errors import FailedPrecondition, InvalidArgument
+from holdfast_gateways.tables.corrections import Planner, deleted_positions, read_batches
 from holdfast_gateways.tables.data_files import write_data_files
 from holdfast_gateways.tables.file_io import VolumeFileIO
+from holdfast_gateways.tables.own_files import OwnFiles, manifests_of
+from holdfast_gateways.tables.properties import folder_of
 from holdfast_gateways.tables.snapshots import delete_files
+from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.warehouse import without_code
 
+BUFFER_BYTES = 64 << 20
+"""The most rows that a rewrite holds before it writes them, by their size in memory."""
+_BATCH_ROWS = 8192
 _PARTITIONS_MAX = 256
 """The most table partitions that one pass writes. Each takes its own file, and other tables wait
 until the pass ends."""
@@ -25,17 +37,24 @@ until the pass ends."""
 class UnwritableError(Exception):
     """Some of these rows cannot be written, or they are too many at once."""
 
-    def __init__(self, rows: int, reason: str) -> None:
-        super().__init__(reason)
-        self.rows = rows
-
 
 class PassFiles(VolumeFileIO):
-    """A `FileIO` that remembers the files that a pass writes, so that they can be discarded."""
+    """A `FileIO` that remembers the files that a pass writes, so that they can be discarded.
+
+    As a context manager, it discards them at the end, unless a commit may refer to them.
+    """
 
     def __init__(self, io: VolumeFileIO) -> None:
         super().__init__(io.volume, io.origins)
         self._written: list[str] = []
+        self.may_be_committed = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if not self.may_be_committed:
+            self.discard()
 
     def new_output(self, location: str) -> Any:
         file = super().new_output(location)
@@ -46,13 +65,37 @@ class PassFiles(VolumeFileIO):
         """Stores rows. Raises UnwritableError if their values are the cause of a failure."""
         try:
             if _count_partitions(metadata, rows) > _PARTITIONS_MAX:
-                raise UnwritableError(len(rows), "they are in too many partitions")
+                raise UnwritableError("they are in too many partitions")
             return write_data_files(without_code(metadata), self, rows)
         except (InvalidArgument, ValueError, OverflowError) as error:
-            raise UnwritableError(len(rows), str(error)) from None
+            raise UnwritableError(str(error)) from None
 
     def discard(self) -> None:
         delete_files(self, self._written)
+        self._written.clear()
+
+
+def live_files(state: TableState) -> list[FileScanTask]:
+    """Returns the data files of a table's current snapshot, each with its position deletes."""
+    snapshot = state.metadata.current_snapshot()
+    manifests = manifests_of(snapshot, state.io) if snapshot else []
+    return [*Planner(state.metadata, state.io, AlwaysTrue()).plan_files(manifests)]
+
+
+def live_rows(state: TableState, task: FileScanTask, columns: Schema) -> Iterator[pa.RecordBatch]:
+    """Yields the rows of a data file that are not deleted. It must be one of the table's own."""
+    scan = ArrowScan(state.metadata, OwnFiles(state), columns, AlwaysTrue())
+    arrow = schema_to_pyarrow(columns, {}, False)
+    for batch in read_batches(scan, task.file, deleted_positions(state.io, task)):
+        for start in range(0, len(batch), _BATCH_ROWS):
+            yield batch.slice(start, _BATCH_ROWS).cast(arrow)
+
+
+def in_folder(metadata: TableMetadata, io: VolumeFileIO, name: str) -> TableMetadata:
+    """Returns metadata with which data files are written to a folder of their own."""
+    folder = io.location_of(f"{folder_of(metadata, io, 'data')}/{name}")
+    settings = without_code(metadata).properties | {"write.data.path": folder}
+    return metadata.model_copy(update={"properties": settings})
 
 
 def _count_partitions(metadata: TableMetadata, rows: pa.Table) -> int:

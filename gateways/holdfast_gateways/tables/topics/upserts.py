@@ -25,7 +25,7 @@ from holdfast_gateways.tables.own_files import OwnFiles, manifests_of
 from holdfast_gateways.tables.position_deletes import target_of, write_deletes
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics import marks
-from holdfast_gateways.tables.topics.files import PassFiles, UnwritableError
+from holdfast_gateways.tables.topics.files import PassFiles
 from holdfast_kvstore.runtime.grouping import grouped
 from holdfast_kvstore.streams.limits import PARTITIONS_MAX
 
@@ -48,10 +48,7 @@ def upserted(
     """
     if metadata.format_version == 1:
         raise FailedPrecondition("upserts need a table of format version 2: upgrade the table")
-    try:
-        return _Upsert(metadata, io, rows, np.array(actions)).write()
-    except UnwritableError as error:  # The caller needs the number of records, not that of rows.
-        raise UnwritableError(len(rows), str(error)) from None
+    return _Upsert(metadata, io, rows, np.array(actions)).write()
 
 
 class _Upsert:

@@ -1,6 +1,6 @@
-"""One pass that appends a topic's new records to its table.
+"""One pass that writes a topic's new records to its table.
 
-A table property holds the next offset to append from each partition. The commit that adds rows also
+A table property holds the next offset to read from each partition. The commit that adds rows also
 changes that property, and applies only to the version of the table in which it was checked. So each
 record appears exactly once, even if passes overlap or are cut short.
 """
@@ -10,132 +10,91 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Any
 
+import pyarrow as pa
 from pyiceberg import exceptions as iceberg
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import update as u
 from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.typedef import Identifier
+from pyiceberg.table.snapshots import Operation
 
 from holdfast import Cluster, TopicInfo
-from holdfast.errors import (
-    FailedPrecondition,
-    HoldfastError,
-    PermissionDenied,
-    QuotaExceeded,
-    StorageFull,
-)
-from holdfast_gateways.tables.file_change import FileChange
+from holdfast.errors import FailedPrecondition
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
 from holdfast_gateways.tables.passes import Outcome
-from holdfast_gateways.tables.snapshots import on_main
 from holdfast_gateways.tables.table_state import TableState
-from holdfast_gateways.tables.topics.arrays import Column
-from holdfast_gateways.tables.topics.columns import (
-    RECORD_SCHEMA,
-    extended_schema,
-    rows_of,
-    value_fields,
-)
+from holdfast_gateways.tables.topics import marks
+from holdfast_gateways.tables.topics.columns import RECORD_SCHEMA, check_schema
+from holdfast_gateways.tables.topics.commits import Target, UnfinishedError, with_layout
+from holdfast_gateways.tables.topics.decoding import decoded
+from holdfast_gateways.tables.topics.error_rows import error_rows
 from holdfast_gateways.tables.topics.files import PassFiles, UnwritableError
-from holdfast_gateways.tables.updates import updated
+from holdfast_gateways.tables.topics.layout import Layout
+from holdfast_gateways.tables.topics.reading import Read, read_records
+from holdfast_gateways.tables.topics.registry import Registry, registry_of
+from holdfast_gateways.tables.topics.reparsing import Reparse
+from holdfast_gateways.tables.topics.retyping import resumed, retype
+from holdfast_gateways.tables.topics.rows import rows_of, without_partition_values
+from holdfast_gateways.tables.topics.upserts import upserted
 from holdfast_gateways.tables.warehouse import Warehouse
-from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.randomness import RANDOM
-from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX
 from holdfast_kvstore.streams.settings import table_path
-from holdfast_native import RecordColumns
 
 _ROWS_BYTES_MAX = 128 << 20
 _ROWS_MIN, _ROWS_MAX = 16, 1 << 22
-_FETCH_BYTES = 4 << 20
-_READ_S = 10.0
-"""The longest that a pass reads before it commits. The pass must end before the gateway's claim on
-the topic expires."""
+_CELL_BYTES = 8
 
 
 def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[Any]) -> Outcome:
-    """Appends a topic's new records. Returns the table's next offsets and the number of new rows.
-
-    If the rows cannot be written, it retries with the first half. A single record that still cannot
-    be written is stored as raw bytes.
+    """Writes a topic's new records. Returns the table's next offsets, its number of error rows, and
+    the number of records written.
 
     Args:
         memory_bytes: The memory that the process may use.
         cluster: A client with the table's key.
-        claim: The name of the topic, the id of that key, and how many passes have just failed.
+        claim: The name of the topic, the id of that key, how many passes have just failed, the time
+            of a request to parse error rows again, and the access to the schema registry.
     """
-    topic = cluster.streams.describe(claim[0])
-    if topic.table_progress is None or topic.table_progress.access_key != claim[1]:
+    name, key_id, failures, reparse_at_ms, access = claim
+    topic = cluster.streams.describe(name)
+    if topic.table_progress is None or topic.table_progress.access_key != key_id:
         return {}
-    volume, *name = table_path(topic.table)
-    table = _Table(Warehouse(cluster.volume(volume)), tuple(name), topic)
-    base, bytes_max = table.open(), min(_ROWS_BYTES_MAX, memory_bytes // 16)
-    # Read fewer rows after each failure, in case the pass ran out of memory or time.
-    rows_max, reason = max(_ROWS_MIN, _ROWS_MAX >> 2 * claim[2]), None
-    fields, order = value_fields(base.metadata.schema()), list(range(topic.partitions))
-    RANDOM.shuffle(order)
-    while True:
-        gathered = RecordColumns(fields, bytes_max, EXPANDED_BYTES_MAX, rows_max, reason)
-        offsets = table.offsets_in(base.metadata)
-        problem = _read(cluster, topic, order, offsets, gathered)
-        columns = list(map(Column._make, gathered.finish()))
-        try:
-            if (rows := len(columns[0].valid)) and not table.append(base, columns, offsets):
-                return {"offsets": table.offsets_in(table.open().metadata)}
-            break
-        except UnwritableError as error:
-            if reason is not None:
-                raise FailedPrecondition(f"the table cannot be written: {error}") from None
-            rows_max = max(1, error.rows // 2)
-            reason = f"the value cannot be written: {error}"[:1000] if error.rows == 1 else None
-    outcome = {"offsets": offsets, "rows": rows}
-    return outcome | {"error": problem.code, "reason": problem.message} if problem else outcome
-
-
-def _read(
-    cluster: Cluster,
-    topic: TopicInfo,
-    order: list[int],
-    offsets: list[int],
-    gathered: RecordColumns,
-) -> HoldfastError | None:
-    """Gathers records and advances `offsets`. Returns the error of a partition that it skipped."""
-    ends, problem = {it: topic.ranges[it].end_offset for it in order}, None
-    for each in topic.ranges:
-        offsets[each.partition] = max(offsets[each.partition], each.start_offset)
-    end_s = time.monotonic() + _READ_S
-    while time.monotonic() < end_s and (behind := [it for it in ends if offsets[it] < ends[it]]):
-        wanted = [(topic.name, it, offsets[it], _FETCH_BYTES) for it in behind]
-        for partition, fetched in zip(behind, cluster.streams.fetch(wanted), strict=True):
-            if isinstance(fetched, HoldfastError):
-                del ends[partition]
-                # Deleted records are no error: the next pass starts after them.
-                problem = problem if fetched.reason is Reason.OFFSET_OUT_OF_RANGE else fetched
-            elif fetched.topic_id != topic.id:
-                return None
-            elif fetched.data:
-                ends[partition] = ends.pop(partition)  # Moves the partition to the end.
-                start, end = offsets[partition], fetched.next_offset
-                first_left = gathered.add(fetched.data, partition, start, end)
-                offsets[partition] = end if first_left is None else first_left
-                if first_left is not None:
-                    return problem
-    return problem
+    registry, bytes_max = registry_of(topic.table_schema_registry, access), memory_bytes // 16
+    table = _Table(cluster, topic, registry, min(_ROWS_BYTES_MAX, bytes_max))
+    state = table.open()
+    check_schema(state.metadata.schema())
+    outcome: Outcome = {"offsets": table.offsets_in(state.metadata), "rows": 0}
+    try:
+        state = resumed(table.target, state)
+        if reparse_at_ms:
+            state = Reparse(table.target, state, registry, table.is_upserted).run(reparse_at_ms)
+            outcome["reparsed_at_ms"] = reparse_at_ms
+        # Read fewer rows after each failure, in case the pass ran out of memory or time.
+        state = table.advance(state, max(_ROWS_MIN, _ROWS_MAX >> 2 * failures), outcome)
+    except UnfinishedError as unfinished:
+        return outcome | {"activity": str(unfinished)}
+    errors = error_rows(state)
+    return outcome | {"error_rows": errors.rows, "error_example": errors.example}
 
 
 class _Table:
-    def __init__(self, warehouse: Warehouse, name: Identifier, topic: TopicInfo) -> None:
-        self._warehouse, self._name, self._topic = warehouse, name, topic
-        self._property = f"holdfast.topic.{topic.name}.offsets"
+    def __init__(
+        self, cluster: Cluster, topic: TopicInfo, registry: Registry | None, bytes_max: int
+    ) -> None:
+        self._cluster, self._topic = cluster, topic
+        self._registry, self._bytes_max = registry, bytes_max
+        volume, *name = table_path(topic.table)
+        self.target = Target(Warehouse(cluster.volume(volume)), tuple(name), topic.name)
+        self.is_upserted = topic.table_mode == "upsert"
+        self._property = marks.offsets_property(topic.name)
         self._identity = f"{topic.id}-{topic.created_at_ms}"
         """Distinguishes this topic from others of the same name, also in other clusters."""
 
     def open(self) -> TableState:
         """Returns the current version, and first creates the table if there is none."""
-        warehouse, name = self._warehouse, self._name
+        warehouse, name = self.target.warehouse, self.target.name
         with suppress(iceberg.NoSuchTableError):
             return warehouse.state_of(name)
         if not warehouse.namespace_exists(name[:-1]):
@@ -156,58 +115,88 @@ class _Table:
                 f"the table's property {self._property} is damaged: restore it, or remove it to "
                 "append all of the topic's records again"
             ) from None
+        if stored and (mode := stored.get("mode", "append")) != self._topic.table_mode:
+            raise FailedPrecondition(
+                f"the table was written with the table_mode {mode}: drop it, or name another table"
+            )
         return offsets + [0] * (self._topic.partitions - len(offsets))
 
-    def append(self, base: TableState, columns: Sequence[Column], offsets: list[int]) -> bool:
-        """Commits rows that were read for `base`. Returns False after a conflicting commit."""
-        stored = json.dumps({"id": self._identity, "offsets": offsets}, separators=(",", ":"))
-        updates: list[u.TableUpdate] = [u.SetPropertiesUpdate(updates={self._property: stored})]
-        metadata, schema = base.metadata, extended_schema(base.metadata, columns[-1])
-        if schema != metadata.schema():
-            updates.append(u.AddSchemaUpdate.model_validate({"schema": schema}))
-            updates.append(u.SetCurrentSchemaUpdate.model_validate({"schema-id": -1}))
-            metadata = updated(metadata, base.metadata_location, updates)
-        rows, io = rows_of(schema, self._topic.name, columns), PassFiles(base.io)
-        with ExitStack() as failed:
-            failed.callback(io.discard)
-            files, state = io.write(metadata, rows), base
-            for attempt in range(ATTEMPTS_MAX):
-                if self._commit(state, updates, files, failed):
-                    return True
-                time.sleep(RANDOM.uniform(0, 0.02 * attempt))
-                state = self.open()
-                if self._basis(state.metadata) != self._basis(base.metadata):
-                    break
-        return False
+    def advance(self, state: TableState, rows_max: int, outcome: Outcome) -> TableState:
+        """Writes the next records, and notes that in `outcome`. Returns the table's new version."""
+        starts, cells = self.offsets_in(state.metadata), len(state.metadata.schema().field_ids)
+        rows_max = min(rows_max, self._bytes_max // (_CELL_BYTES * cells) + 1)
+        read = read_records(self._cluster, self._topic, starts, self._bytes_max // 2, rows_max)
+        if read.problem:
+            outcome |= {"error": read.problem.code, "reason": read.problem.message}
+        if not read.records:
+            outcome["offsets"] = read.offsets
+            return state
+        changes = decoded(read.records, self._registry, self.is_upserted)
+        for _ in range(ATTEMPTS_MAX):
+            stored = Layout.of(state.metadata)
+            layout, rows = rows_of(stored, changes, self._bytes_max)
+            if stored.replaced_in(layout):
+                retype(self.target, stored, layout)
+            elif done := self._store_some(state, layout, rows, changes.actions, read):
+                state, outcome["rows"] = done
+                break
+            if self.offsets_in((state := self.open()).metadata) != starts:
+                break  # Another pass has written these records.
+            check_schema(state.metadata.schema())
+        outcome["offsets"] = self.offsets_in(state.metadata)
+        return state
 
-    def _commit(
-        self,
-        state: TableState,
-        updates: list[u.TableUpdate],
-        files: list[DataFile],
-        failed: ExitStack,
-    ) -> bool:
-        """Tries one commit. `failed` holds the callbacks that delete the pass's files. They stay in
-        it only if the commit has certainly not been applied."""
-        metadata = state.metadata
-        if len(updates) > 1:  # The updates add columns to the table.
-            metadata = updated(metadata, state.metadata_location, updates)
-        change = FileChange(metadata, state.io, files, ())
-        failed.callback(change.writer.discard)
-        snapshot = on_main(change.write(is_append=True, is_blind=True))
-        undo = failed.pop_all()
-        try:
-            if self._warehouse.commit_on(self._name, state, [*updates, *snapshot]) is not None:
-                return True
-        except (QuotaExceeded, StorageFull, PermissionDenied):
-            failed.push(undo)
-            raise
-        change.writer.discard()
-        failed.push(undo)
-        return False
+    def _store_some(
+        self, state: TableState, layout: Layout, rows: pa.Table, actions: Any, read: Read
+    ) -> tuple[TableState, int] | None:
+        """Stores rows, or else their first half, and so on. Returns the new version and the number
+        of rows, or None after a conflict."""
+        is_last_try = False
+        while True:
+            try:
+                some = actions and actions[: len(rows)]
+                done = self._store(state, layout, rows, some, read.offsets_after(len(rows)))
+                return (done, len(rows)) if done else None
+            except UnwritableError as error:
+                if is_last_try:
+                    raise FailedPrecondition(f"the table cannot be written: {error}") from None
+                if is_last_try := len(rows) == 1:
+                    value = read.records[marks.VALUE][0]
+                    layout, rows = without_partition_values(state, layout, rows, value, str(error))
+                else:
+                    rows = rows[: len(rows) // 2]
+
+    def _store(
+        self, base: TableState, layout: Layout, rows: pa.Table, actions: Any, offsets: list[int]
+    ) -> TableState | None:
+        """Commits rows that were read for `base`. Returns None after a conflicting commit."""
+        stored = {"id": self._identity, "offsets": offsets}
+        stored |= {"mode": "upsert"} if self.is_upserted else {}
+        progress = {self._property: json.dumps(stored, separators=(",", ":"))}
+        state, updates = base, [u.SetPropertiesUpdate(updates=progress)]
+        with PassFiles(base.io) as io:
+            added: list[DataFile] = []
+            removed: set[DataFile] = set()
+            for attempt in range(ATTEMPTS_MAX):
+                metadata = with_layout(state, layout)
+                errors = error_rows(state).plus(rows[marks.ERROR])
+                if self.is_upserted:
+                    io.discard()
+                    added, removed = upserted(metadata, io, rows, actions)
+                    # A replaced row may have been an error row, so only a count of 0 is certain.
+                    facts = progress | ({} if errors.rows else errors.facts())
+                else:
+                    added, facts = added or io.write(metadata, rows), errors.facts()
+                operation = Operation.OVERWRITE if self.is_upserted else Operation.APPEND
+                files = added, removed
+                if done := self.target.commit(state, io, files, operation, layout, updates, facts):
+                    return done
+                time.sleep(RANDOM.uniform(0, 0.02 * attempt))
+                if self._basis((state := self.open()).metadata) != self._basis(base.metadata):
+                    break
+        return None
 
     def _basis(self, metadata: TableMetadata) -> tuple[object, ...]:
         """Returns the metadata that a pass depends on. It must not change before the commit."""
-        layout = metadata.current_schema_id, metadata.last_column_id, metadata.default_spec_id
-        offsets = metadata.properties.get(self._property)
-        return metadata.table_uuid, metadata.location, layout, offsets
+        offsets, spec_id = metadata.properties.get(self._property), metadata.default_spec_id
+        return metadata.table_uuid, metadata.location, Layout.of(metadata), spec_id, offsets

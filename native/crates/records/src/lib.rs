@@ -9,7 +9,7 @@ mod compaction;
 
 pub use batch::{Contents, Placement, Record, inspect, place, take_record};
 pub use codec::Codec;
-pub use columns::{Column, Kind, RecordColumns};
+pub use columns::{Column, Kind, RecordColumns, Shape, ValueColumns};
 pub use compaction::{Cleaned, KeyMap};
 
 /// Why record batches could not be read.

@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "these are Iceberg's names")]
 pub enum Kind {
-    /// A new column that has had only nulls.
+    /// A column that takes only nulls.
     Unknown,
     Boolean,
     Int,
@@ -18,6 +18,8 @@ pub enum Kind {
     Timestamp,
     Timestamptz,
     String,
+    /// A string that holds any value as JSON text.
+    Json,
     Uuid,
     Binary,
     Struct,
@@ -25,7 +27,7 @@ pub enum Kind {
     Map,
 }
 
-const NAMES: [(&str, Kind); 17] = [
+const NAMES: [(&str, Kind); 18] = [
     ("unknown", Kind::Unknown),
     ("boolean", Kind::Boolean),
     ("int", Kind::Int),
@@ -38,6 +40,7 @@ const NAMES: [(&str, Kind); 17] = [
     ("timestamp", Kind::Timestamp),
     ("timestamptz", Kind::Timestamptz),
     ("string", Kind::String),
+    ("json", Kind::Json),
     ("uuid", Kind::Uuid),
     ("binary", Kind::Binary),
     ("struct", Kind::Struct),
@@ -46,12 +49,11 @@ const NAMES: [(&str, Kind); 17] = [
 ];
 
 impl Kind {
-    /// Returns the type with this name. An unknown name gives `Binary`, which accepts no JSON
-    /// value.
+    /// Returns the type with this name, or `Unknown`.
     pub fn named(name: &str, precision: u8, scale: u8) -> Self {
         match NAMES.iter().find(|it| it.0 == name) {
             Some((_, Self::Decimal(..))) => Self::Decimal(precision, scale),
-            found => found.map_or(Self::Binary, |it| it.1),
+            found => found.map_or(Self::Unknown, |it| it.1),
         }
     }
 
@@ -73,7 +75,10 @@ impl Kind {
     }
 
     fn has_offsets(self) -> bool {
-        matches!(self, Self::String | Self::Binary | Self::List | Self::Map)
+        matches!(
+            self,
+            Self::String | Self::Json | Self::Binary | Self::List | Self::Map
+        )
     }
 }
 
@@ -81,10 +86,16 @@ impl Kind {
 pub struct Column {
     /// The name of the field.
     pub name: String,
+    /// The dotted full name of the field, for messages.
+    pub path: String,
+    /// The field's id in its table.
+    pub id: i32,
     /// The type of the field.
     pub kind: Kind,
     /// Whether the field forbids nulls.
     pub is_required: bool,
+    /// Whether the type follows the values. Such a column converts none of them.
+    pub is_inferred: bool,
     /// Whether each row has a value.
     pub valid: Vec<bool>,
     /// Values end to end, little endian. A boolean takes a byte.
@@ -93,12 +104,6 @@ pub struct Column {
     pub offsets: Vec<i32>,
     /// The fields of a struct, the elements of a list, or the keys and the values of a map.
     pub children: Vec<Column>,
-    /// The index of the record that added this column, or `None` if the table already had it.
-    pub(super) added_by: Option<usize>,
-    /// The index of the record from which the column's type was inferred.
-    pub(super) typed_by: Option<usize>,
-    /// The index of the record that widened the column from integers to doubles.
-    pub(super) widened_by: Option<usize>,
 }
 
 impl Column {
@@ -106,16 +111,20 @@ impl Column {
     pub fn new(name: &str, kind: Kind, children: Vec<Column>) -> Self {
         Self {
             name: name.to_owned(),
+            path: String::new(),
+            id: 0,
             kind,
             is_required: false,
+            is_inferred: false,
             valid: Vec::new(),
             values: Vec::new(),
             offsets: vec![0],
             children,
-            added_by: None,
-            typed_by: None,
-            widened_by: None,
         }
+    }
+
+    pub(super) fn plain(name: &str, kind: Kind) -> Self {
+        Self::new(name, kind, Vec::new())
     }
 
     pub(super) fn len(&self) -> usize {
@@ -154,25 +163,9 @@ impl Column {
             end = self.offsets[rows] as usize;
         }
         match self.kind {
-            Kind::String | Kind::Binary => self.values.truncate(end),
+            Kind::String | Kind::Json | Kind::Binary => self.values.truncate(end),
             kind => self.values.resize(rows * kind.width(), 0),
         }
         self.children.iter_mut().for_each(|it| it.resize(end));
-    }
-
-    /// Undoes the schema changes of a rejected record: added columns, inferred and widened types.
-    pub(super) fn forget(&mut self, record: usize) {
-        if self.widened_by.take_if(|it| *it == record).is_some() {
-            self.kind = Kind::Long;
-            for value in self.values.as_chunks_mut().0 {
-                *value = (f64::from_le_bytes(*value) as i64).to_le_bytes();
-            }
-        }
-        if self.typed_by == Some(record) {
-            (self.kind, self.typed_by, self.children) = (Kind::Unknown, None, Vec::new());
-            self.offsets.truncate(1);
-        }
-        self.children.retain(|it| it.added_by != Some(record));
-        self.children.iter_mut().for_each(|it| it.forget(record));
     }
 }

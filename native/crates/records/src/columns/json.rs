@@ -1,284 +1,269 @@
-//! Reads a JSON object into the columns of a table, and adds columns for its new fields.
+//! Reads one JSON object into the columns of a table. A value that does not fit becomes null.
 
 use std::collections::HashSet;
+use std::mem;
 
 use jiter::{Jiter, JiterError, Peek};
 
+use super::CELL_BYTES;
 use super::column::{Column, Kind};
-use super::scalars::{is_integer, push_number, push_text, widen};
+use super::scalars::{push_number, push_text};
 
-/// New fields stop adding columns once a table has this many, including nested ones.
-const COLUMNS_MAX: usize = 1000;
-const DEPTH_MAX: usize = 16;
-const NAME_BYTES_MAX: usize = 255;
-/// The columns that describe the record itself have names that start with this.
-const RESERVED_PREFIX: &str = "_record_";
-/// Spark or pyarrow give these names to columns of their own, and then cannot read the table.
-const RESERVED_NAMES: [&str; 11] = [
-    "_file",
-    "_pos",
-    "_partition",
-    "_deleted",
-    "_spec_id",
-    "_row_id",
-    "_last_updated_sequence_number",
-    "__filename",
-    "__batch_index",
-    "__fragment_index",
-    "__last_in_fragment",
-];
-/// The bytes that each value or null is charged against the size limit, on top of its text.
-pub(super) const CELL_BYTES: usize = 8;
-
-/// Why a value was not read.
-pub(super) enum Misfit {
+/// Why a whole value was not read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Stop {
+    #[error("the value is not valid JSON: {0}")]
     Syntax(JiterError),
-    /// The path of a field, from the inside out, and what is wrong with it.
-    Field(Vec<String>, String),
-    /// The columns have reached their size limit.
+    #[error("the value is not UTF-8")]
+    Encoding,
+    #[error("the value is too large to be split into columns")]
     Full,
 }
 
-impl From<JiterError> for Misfit {
+impl From<JiterError> for Stop {
     fn from(error: JiterError) -> Self {
         Self::Syntax(error)
     }
 }
 
-impl Misfit {
-    fn of(problem: impl Into<String>) -> Self {
-        Self::Field(Vec::new(), problem.into())
-    }
-
-    fn within(mut self, name: &str) -> Self {
-        if let Self::Field(path, _) = &mut self {
-            path.push(name.chars().take(NAME_BYTES_MAX).collect());
-        }
-        self
-    }
-
-    pub fn reason(self) -> String {
-        match self {
-            Self::Syntax(error) => format!("the value is not valid JSON: {error}"),
-            Self::Field(mut path, problem) => {
-                path.reverse();
-                format!("field {:?} {problem}", path.join("."))
-            }
-            Self::Full => "the value is too large to be split into columns".to_owned(),
-        }
-    }
+/// A value that asks for a wider type or a new field.
+pub(super) struct Finding<'a> {
+    /// The id of the column.
+    pub column: i32,
+    /// For a new field of a struct, its name and the number of fields in its object.
+    pub field: Option<(String, usize)>,
+    pub text: &'a [u8],
 }
 
 /// Reads the value of one record.
-struct Reader<'a> {
+pub(super) struct Reader<'a> {
+    text: &'a str,
     json: Jiter<'a>,
-    record: usize,
+    /// The first misfit within the top-level field that is being read.
+    misfit: Option<String>,
     /// The bytes that the columns may still take.
-    room: usize,
-    columns: usize,
-    has_new_types: bool,
+    pub room: usize,
+    /// The name of each top-level column that lacks a value, and the reason.
+    pub misfits: Vec<(String, String)>,
+    pub findings: Vec<Finding<'a>>,
 }
 
-/// Parses a JSON object into a new row of `fields`. Returns the updated `room` (bytes left) and
-/// `columns` (column count). After an error, `fields` holds a partial row.
-pub(super) fn read_object(
-    fields: &mut Column,
-    value: &[u8],
-    room: usize,
-    columns: usize,
-) -> Result<(usize, usize), Misfit> {
-    let mut reader = Reader {
-        json: Jiter::new(value),
-        record: fields.len(),
-        room,
-        columns,
-        has_new_types: false,
-    };
-    reader.spend(value.len())?;
-    let peek = reader.json.peek()?;
-    reader.value(fields, peek, 0)?;
-    reader.json.finish()?;
-    if reader.has_new_types {
-        check_names(fields, "", &mut HashSet::new())?;
+/// Returns a parser that also takes NaN and the infinities, as Python writes them.
+pub(super) fn parser(text: &[u8]) -> Jiter<'_> {
+    Jiter::new(text).with_allow_inf_nan()
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(text: &'a [u8], room: usize) -> Result<Self, Stop> {
+        Ok(Self {
+            text: str::from_utf8(text).map_err(|_| Stop::Encoding)?,
+            json: parser(text),
+            misfit: None,
+            room: room.checked_sub(text.len()).ok_or(Stop::Full)?,
+            misfits: Vec::new(),
+            findings: Vec::new(),
+        })
     }
-    Ok((reader.room, reader.columns))
-}
 
-impl Reader<'_> {
-    fn spend(&mut self, bytes: usize) -> Result<(), Misfit> {
-        self.room = self.room.checked_sub(bytes).ok_or(Misfit::Full)?;
+    /// Adds a row to `fields`, and one to `extra` if some fields have no column.
+    pub fn record(&mut self, fields: &mut Column, extra: &mut Column) -> Result<(), Stop> {
+        self.json.peek()?;
+        let others = self.fields(fields)?;
+        self.json.finish()?;
+        fields.push(&[]);
+        let mut seen = HashSet::new();
+        for (name, text) in others.iter().rev().filter(|it| seen.insert(&it.0)) {
+            extra.children[0].push(name.as_bytes());
+            extra.children[1].push(text.as_bytes());
+        }
+        if !others.is_empty() {
+            extra.push(&[]);
+        }
         Ok(())
     }
 
-    fn value(&mut self, column: &mut Column, peek: Peek, depth: usize) -> Result<(), Misfit> {
-        self.spend(CELL_BYTES)?;
+    fn spend(&mut self, cells: usize) -> Result<(), Stop> {
+        self.room = self
+            .room
+            .checked_sub(CELL_BYTES * cells)
+            .ok_or(Stop::Full)?;
+        Ok(())
+    }
+
+    fn note(&mut self, column: &Column, problem: impl FnOnce() -> String) {
+        self.misfit
+            .get_or_insert_with(|| format!("field {:?} {}", column.path, problem()));
+    }
+
+    /// Returns the text of the next value, and moves past it.
+    fn skip(&mut self) -> Result<&'a str, Stop> {
+        let (peek, start) = (self.json.peek()?, self.json.current_index());
+        self.json.known_skip(peek)?;
+        Ok(&self.text[start..self.json.current_index()])
+    }
+
+    /// Adds the next value to a column, or null if it does not fit.
+    fn value(&mut self, column: &mut Column) -> Result<(), Stop> {
+        let (peek, start, rows) = (self.json.peek()?, self.json.current_index(), column.len());
+        self.spend(1)?;
         if peek == Peek::Null {
             self.json.known_null()?;
             return self.null(column);
         }
-        if column.kind == Kind::Unknown {
-            self.infer(column, peek, depth)?;
+        if self.push(column, peek)? {
+            return Ok(());
         }
-        let (found, pushed) = match (peek, column.kind) {
-            (Peek::Object, Kind::Struct) => return self.fields(column, depth),
-            (Peek::Object, Kind::Map) => return self.entries(column, depth),
-            (Peek::Array, Kind::List) => return self.elements(column, depth),
-            (Peek::Object, _) => ("an object", None),
-            (Peek::Array, _) => ("an array", None),
-            (Peek::String, _) => ("a string", push_text(column, self.json.known_str()?)),
-            (Peek::True | Peek::False, kind) => {
-                let value = u8::from(self.json.known_bool(peek)?);
-                let pushed = (kind == Kind::Boolean).then(|| column.push(&[value]));
-                ("a boolean", pushed)
-            }
-            (_, kind) => {
-                let number = self.json.known_number_bytes(peek)?;
-                if kind == Kind::Long && column.typed_by.is_some() && !is_integer(number) {
-                    widen(column, self.record);
-                }
-                ("a number", push_number(column, number))
-            }
+        let text = self.json.slice_to_current(start);
+        if column.is_inferred {
+            self.findings.push(Finding {
+                column: column.id,
+                field: None,
+                text,
+            });
+        }
+        let found = match peek {
+            Peek::Object => "an object",
+            Peek::Array => "an array",
+            Peek::String => "a string",
+            Peek::True | Peek::False => "a boolean",
+            _ => "a number",
         };
         let kind = column.kind.name();
-        pushed.ok_or_else(|| Misfit::of(format!("has {found} that does not fit its type {kind}")))
+        self.note(column, || {
+            format!("has {found} that does not fit its type {kind}")
+        });
+        column.resize(rows);
+        self.null(column)
     }
 
-    fn null(&mut self, column: &mut Column) -> Result<(), Misfit> {
+    fn null(&mut self, column: &mut Column) -> Result<(), Stop> {
         if column.is_required {
-            return Err(Misfit::of("is required, and has no value"));
+            self.note(column, || "is required, and has no value".to_owned());
         }
-        self.spend(CELL_BYTES * column.count())?;
+        self.spend(column.count())?;
         column.push_or_null(None);
         Ok(())
     }
 
-    fn infer(&mut self, column: &mut Column, peek: Peek, depth: usize) -> Result<(), Misfit> {
-        if depth > DEPTH_MAX {
-            return Err(Misfit::of(format!("is nested deeper than {DEPTH_MAX}")));
-        }
-        column.kind = match peek {
-            Peek::Object => Kind::Struct,
-            Peek::Array => Kind::List,
-            Peek::String => Kind::String,
-            Peek::True | Peek::False => Kind::Boolean,
-            _ => Kind::Long,
-        };
-        (column.typed_by, self.has_new_types) = (Some(self.record), true);
-        if column.kind == Kind::List {
-            self.add_child(column, "element", 0)?;
-        }
-        column.resize(column.len());
-        Ok(())
-    }
-
-    fn add_child(&mut self, parent: &mut Column, name: &str, rows: usize) -> Result<(), Misfit> {
-        self.columns += 1;
-        if self.columns > COLUMNS_MAX {
-            return Err(Misfit::of(format!("would exceed {COLUMNS_MAX} columns")));
-        }
-        self.spend(CELL_BYTES * rows)?;
-        let mut child = Column::new(name, Kind::Unknown, Vec::new());
-        child.added_by = Some(self.record);
-        child.resize(rows);
-        parent.children.push(child);
-        self.has_new_types = true;
-        Ok(())
-    }
-
-    fn fields(&mut self, parent: &mut Column, depth: usize) -> Result<(), Misfit> {
-        let (rows, mut expected) = (parent.len(), 0);
-        let mut key = self.json.known_object()?;
-        while let Some(name) = key {
-            let index = match position(&parent.children, name, expected) {
-                Some(index) => index,
-                None => {
-                    let name = name.to_owned();
-                    check_name(&name, depth)
-                        .and_then(|()| self.add_child(parent, &name, rows))
-                        .map_err(|it| it.within(&name))?;
-                    parent.children.len() - 1
+    /// Consumes the next value. Returns false if it does not fit, and may then leave a partial row.
+    fn push(&mut self, column: &mut Column, peek: Peek) -> Result<bool, Stop> {
+        let starts = column.children.first().map_or(0, Column::len);
+        match (peek, column.kind) {
+            (Peek::Object, Kind::Struct) => {
+                if let Some((name, _)) = self.fields(column)?.first() {
+                    self.note(column, || {
+                        format!("cannot get the field {:?}", shortened(name))
+                    });
                 }
-            };
-            let (child, peek) = (&mut parent.children[index], self.json.peek()?);
-            match child.len() > rows {
-                true => Err(Misfit::of("occurs twice")),
-                false => self.value(child, peek, depth + 1),
             }
-            .map_err(|it| it.within(&child.name))?;
-            (key, expected) = (self.json.next_key()?, index + 1);
+            (Peek::Object, Kind::Map) if !self.entries(column)? => return Ok(false),
+            (Peek::Object, Kind::Map) => {}
+            (Peek::Array, Kind::List) => {
+                let mut next = self.json.known_array()?;
+                while next.is_some() {
+                    self.value(&mut column.children[0])?;
+                    next = self.json.array_step()?;
+                }
+            }
+            (Peek::String, kind) if kind != Kind::Json => {
+                return Ok(push_text(column, self.json.known_str()?).is_some());
+            }
+            (_, kind) => {
+                let text = self.skip()?;
+                match (peek, kind) {
+                    (_, Kind::Json) => column.push(text.as_bytes()),
+                    (_, Kind::String) if !column.is_inferred => column.push(text.as_bytes()),
+                    (Peek::True | Peek::False, Kind::Boolean) => {
+                        column.push(&[u8::from(peek == Peek::True)]);
+                    }
+                    _ => return Ok(peek.is_num() && push_number(column, text).is_some()),
+                }
+                return Ok(true);
+            }
+        }
+        column.push(&[]);
+        let lacks_value = |it: &Column| it.is_required && it.valid[starts..].contains(&false);
+        Ok(!column.children.iter().any(lacks_value))
+    }
+
+    /// Adds a row to each child of a struct. Returns the fields that have no column.
+    fn fields(&mut self, parent: &mut Column) -> Result<Vec<(String, &'a str)>, Stop> {
+        let (rows, mut expected, mut width) = (parent.len(), 0, 0);
+        let (mut key, mut others) = (self.json.known_object()?, Vec::new());
+        while let Some(name) = key {
+            let mut order = (expected..parent.children.len()).chain(0..expected);
+            match order.find(|&it| parent.children[it].name == name) {
+                Some(index) => {
+                    self.field(parent, index)?;
+                    expected = index + 1;
+                }
+                None => others.push((name.to_owned(), self.skip()?)),
+            }
+            (key, width) = (self.json.next_key()?, width + 1);
+        }
+        let mut left = Vec::new();
+        // Query engines ignore the case of names, so a field takes a column that is still free.
+        for (name, text) in others.into_iter().filter(|it| it.1 != "null") {
+            let is_free = |it: &Column| it.len() == rows && it.name.eq_ignore_ascii_case(&name);
+            if let Some(index) = parent.children.iter().position(is_free) {
+                let outer = (
+                    self.text,
+                    mem::replace(&mut self.json, parser(text.as_bytes())),
+                );
+                self.text = text;
+                self.field(parent, index)?;
+                (self.text, self.json) = outer;
+            } else {
+                self.spend(16)?;
+                let (column, field) = (parent.id, Some((name.clone(), width)));
+                self.findings.push(Finding {
+                    column,
+                    field,
+                    text: text.as_bytes(),
+                });
+                left.push((name, text));
+            }
         }
         for child in parent.children.iter_mut().filter(|it| it.len() == rows) {
-            self.null(child).map_err(|it| it.within(&child.name))?;
+            self.null(child)?;
         }
-        parent.push(&[]);
+        Ok(left)
+    }
+
+    /// Reads one field of a struct. If it occurs twice, the last value counts, as in other parsers.
+    fn field(&mut self, parent: &mut Column, index: usize) -> Result<(), Stop> {
+        let (rows, is_top) = (parent.len(), parent.id == 0);
+        let child = &mut parent.children[index];
+        if child.len() > rows {
+            child.resize(rows);
+        }
+        self.value(child)?;
+        if is_top && let Some(reason) = self.misfit.take() {
+            self.misfits.push((child.name.clone(), reason));
+        }
         Ok(())
     }
 
-    fn elements(&mut self, list: &mut Column, depth: usize) -> Result<(), Misfit> {
-        let mut next = self.json.known_array()?;
-        while let Some(peek) = next {
-            self.value(&mut list.children[0], peek, depth + 1)?;
-            next = self.json.array_step()?;
-        }
-        list.push(&[]);
-        Ok(())
-    }
-
-    fn entries(&mut self, map: &mut Column, depth: usize) -> Result<(), Misfit> {
-        let (mut key, mut seen) = (self.json.known_object()?, HashSet::new());
+    /// Returns false if the map only stands in for empty objects, and this one has a value.
+    fn entries(&mut self, map: &mut Column) -> Result<bool, Stop> {
+        let (mut key, mut seen, mut fits) = (self.json.known_object()?, HashSet::new(), true);
         while let Some(name) = key {
-            if !seen.insert(name.to_owned()) || push_text(&mut map.children[0], name).is_none() {
-                return Err(Misfit::of("is a key that occurs twice or does not fit").within(name));
+            if seen.insert(name.to_owned()) && push_text(&mut map.children[0], name).is_some() {
+                fits &= map.children[1].kind != Kind::Unknown || self.json.peek()? == Peek::Null;
+                self.value(&mut map.children[1])?;
+            } else {
+                let name = shortened(name).to_owned();
+                self.note(map, || {
+                    format!("has the key {name:?} twice, or it does not fit")
+                });
+                self.skip()?;
             }
-            let peek = self.json.peek()?;
-            self.value(&mut map.children[1], peek, depth + 1)?;
             key = self.json.next_key()?;
         }
-        map.push(&[]);
-        Ok(())
+        Ok(fits)
     }
 }
 
-/// Finds the column of a field. Query engines ignore the case of names, so this does too.
-fn position(columns: &[Column], name: &str, expected: usize) -> Option<usize> {
-    let mut order = (expected..columns.len()).chain(0..expected);
-    let exact = order.clone().find(|&it| columns[it].name == name);
-    exact.or_else(|| order.find(|&it| columns[it].name.eq_ignore_ascii_case(name)))
-}
-
-fn check_name(name: &str, depth: usize) -> Result<(), Misfit> {
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
-        let problem = format!("needs a name of 1 to {NAME_BYTES_MAX} bytes of printable text");
-        return Err(Misfit::of(problem));
-    }
-    let name = name.to_lowercase();
-    match depth == 0 && (name.starts_with(RESERVED_PREFIX) || RESERVED_NAMES.contains(&&*name)) {
-        true => Err(Misfit::of("has a name that is reserved")),
-        false => Ok(()),
-    }
-}
-
-/// Rejects columns whose dotted full names collide, because Iceberg cannot use such a table.
-fn check_names(parent: &Column, path: &str, seen: &mut HashSet<String>) -> Result<(), Misfit> {
-    for child in &parent.children {
-        let full = format!("{path}{}", child.name);
-        let stored = format!("{path}{}", stored_name(&child.name));
-        if !seen.insert(full.to_lowercase())
-            || (stored != full && !seen.insert(stored.to_lowercase()))
-        {
-            return Err(Misfit::of("has the full name of another column").within(&full));
-        }
-        check_names(child, &format!("{full}."), seen)?;
-    }
-    Ok(())
-}
-
-/// Returns the name that Iceberg gives to a column within a data file.
-fn stored_name(name: &str) -> String {
-    let escape = |(at, it): (usize, char)| match it {
-        _ if at == 0 && it.is_numeric() => format!("_{it}"),
-        _ if it == '_' || it.is_alphanumeric() => it.to_string(),
-        _ => format!("_x{:X}", u32::from(it)),
-    };
-    name.char_indices().map(escape).collect()
+fn shortened(name: &str) -> &str {
+    &name[..name.floor_char_boundary(80)]
 }

@@ -1,36 +1,55 @@
 //! Converts JSON numbers and strings to the type of a column, unless that would change them.
 
+use std::borrow::Cow;
+
 use speedate::{Date, DateTime, MicrosecondsPrecisionOverflowBehavior, Time, TimeConfig};
 
 use super::column::{Column, Kind};
 
-const EXACT_DOUBLE_MAX: u64 = 1 << 53;
+pub(super) const EXACT_DOUBLE_MAX: u64 = 1 << 53;
 const EXACT_FLOAT_MAX: u64 = 1 << 24;
 const MICROS: i64 = 1_000_000;
 /// The years 1 to 9999, which all readers can represent.
 const SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
 
-pub(super) fn is_integer(number: &[u8]) -> bool {
-    !number.iter().any(|it| matches!(it, b'.' | b'e' | b'E'))
+pub(super) fn is_integer(number: &str) -> bool {
+    number.bytes().all(|it| it.is_ascii_digit() || it == b'-')
+}
+
+/// Returns whether a number is NaN or an infinity by name, and not because it has overflowed.
+pub(super) fn is_special(number: &str) -> bool {
+    !number.ends_with(|it: char| it.is_ascii_digit())
 }
 
 /// Adds a number to a column. Returns `None` if it does not fit.
-pub(super) fn push_number(column: &mut Column, number: &[u8]) -> Option<()> {
-    let text = std::str::from_utf8(number).ok()?;
+pub(super) fn push_number(column: &mut Column, text: &str) -> Option<()> {
     // Fractions are rounded, as in any JSON parser. Integers may be ids, so they must stay exact.
-    let is_exact = |most| !is_integer(number) || magnitude(text).is_some_and(|it| it <= most);
+    let is_exact = |most| !is_integer(text) || magnitude(text).is_some_and(|it| it <= most);
     match column.kind {
         Kind::Int => column.push(&i32::try_from(scaled(text, 0)?).ok()?.to_le_bytes()),
         Kind::Long => column.push(&i64::try_from(scaled(text, 0)?).ok()?.to_le_bytes()),
         Kind::Float if is_exact(EXACT_FLOAT_MAX) => {
-            let value = text.parse::<f32>().ok().filter(|it| it.is_finite())?;
-            column.push(&value.to_le_bytes());
+            let value: f32 = text.parse().ok()?;
+            column.push(
+                &(value.is_finite() || is_special(text))
+                    .then_some(value)?
+                    .to_le_bytes(),
+            );
         }
         Kind::Double if is_exact(EXACT_DOUBLE_MAX) => {
-            let value = text.parse::<f64>().ok().filter(|it| it.is_finite())?;
+            let value: f64 = text.parse().ok()?;
+            column.push(
+                &(value.is_finite() || is_special(text))
+                    .then_some(value)?
+                    .to_le_bytes(),
+            );
+        }
+        Kind::Decimal(precision, scale) => {
+            let end = 10u128.checked_pow(precision.into())?;
+            let value = scaled(text, scale).filter(|it| it.unsigned_abs() < end)?;
             column.push(&value.to_le_bytes());
         }
-        Kind::Decimal(..) => push_text(column, text)?,
+        Kind::Timestamp | Kind::Timestamptz => column.push(&epoch_micros(text)?.to_le_bytes()),
         _ => return None,
     }
     Some(())
@@ -45,10 +64,14 @@ pub(super) fn push_text(column: &mut Column, text: &str) -> Option<()> {
     };
     match column.kind {
         Kind::String => column.push(bytes),
-        Kind::Decimal(precision, scale) => {
-            let end = 10u128.checked_pow(precision.into())?;
-            let value = scaled(text, scale).filter(|it| it.unsigned_abs() < end)?;
-            column.push(&value.to_le_bytes());
+        _ if column.is_inferred => return None,
+        Kind::Boolean => column.push(&[text.parse::<bool>().ok()?.into()]),
+        Kind::Binary => {
+            let (pairs, rest) = bytes.strip_prefix(br"\x")?.as_chunks::<2>();
+            let digit = |it| char::from(it).to_digit(16);
+            let byte = |&[high, low]: &[u8; 2]| Some((digit(high)? * 16 + digit(low)?) as u8);
+            let value: Vec<u8> = pairs.iter().map(byte).collect::<Option<_>>()?;
+            column.push(&rest.is_empty().then_some(value)?);
         }
         Kind::Date => {
             let date = Date::parse_bytes_rfc3339(bytes)
@@ -61,14 +84,11 @@ pub(super) fn push_text(column: &mut Column, text: &str) -> Option<()> {
             let value = i64::from(time.total_seconds()) * MICROS + i64::from(time.microsecond);
             column.push(&time.tz_offset.is_none().then_some(value)?.to_le_bytes());
         }
-        Kind::Timestamp | Kind::Timestamptz => {
-            let at = DateTime::parse_bytes_rfc3339_with_config(bytes, &config()).ok()?;
-            let fits = match column.kind {
-                Kind::Timestamp => at.time.tz_offset.unwrap_or(0) == 0,
-                _ => at.time.tz_offset.is_some(),
-            };
+        Kind::Timestamp | Kind::Timestamptz if text.contains(':') => {
+            let text = as_rfc3339(text);
+            let at = DateTime::parse_bytes_rfc3339_with_config(text.as_bytes(), &config()).ok()?;
             let value = at.timestamp_tz() * MICROS + i64::from(at.time.microsecond);
-            let fits = fits && SECONDS.contains(&at.timestamp_tz());
+            let fits = SECONDS.contains(&at.timestamp_tz());
             column.push(&fits.then_some(value)?.to_le_bytes());
         }
         Kind::Uuid => {
@@ -76,21 +96,28 @@ pub(super) fn push_text(column: &mut Column, text: &str) -> Option<()> {
             let digits = (is_grouped && !text.starts_with('+')).then(|| text.replace('-', ""))?;
             column.push(&u128::from_str_radix(&digits, 16).ok()?.to_be_bytes());
         }
-        _ => return None,
+        _ => push_number(column, text)?,
     }
     Some(())
 }
 
-/// Turns a column of integers into one of doubles, if all of them stay exact.
-pub(super) fn widen(column: &mut Column, record: usize) {
-    let (values, _) = column.values.as_chunks_mut();
-    let is_exact = |it: &[u8; 8]| i64::from_le_bytes(*it).unsigned_abs() <= EXACT_DOUBLE_MAX;
-    if values.iter().all(is_exact) {
-        for value in values {
-            *value = (i64::from_le_bytes(*value) as f64).to_le_bytes();
-        }
-        (column.kind, column.widened_by) = (Kind::Double, Some(record));
+/// Rewrites the zones of PostgreSQL, Ruby and BigQuery: `+02`, ` +0200` and ` UTC`.
+fn as_rfc3339(text: &str) -> Cow<'_, str> {
+    match (text.as_bytes(), text.rsplit_once(' ')) {
+        ([.., b'+' | b'-', _, _], _) => format!("{text}:00").into(),
+        (_, Some((time, "UTC"))) => time.into(),
+        (_, Some((time, zone))) if zone.starts_with(['+', '-']) => format!("{time}{zone}").into(),
+        _ => text.into(),
     }
+}
+
+/// Converts a Unix time in seconds, milliseconds, microseconds or nanoseconds. Only one of these
+/// units puts a number between 1973 and 2286, and any other number but zero is ambiguous.
+fn epoch_micros(text: &str) -> Option<i64> {
+    let billionths = scaled(text, 9)?;
+    let micros = [1_000, 1_000_000, 1_000_000_000, 1_000_000_000_000].map(|it| billionths / it);
+    let is_plausible = |it: &i128| (10i128.pow(14)..10i128.pow(16)).contains(it) || billionths == 0;
+    micros.into_iter().find(is_plausible)?.try_into().ok()
 }
 
 fn magnitude(integer: &str) -> Option<u64> {
