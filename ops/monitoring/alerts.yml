@@ -222,6 +222,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The table of topic {{ $labels.topic }} of tenant {{ $labels.tenant }} is {{ $value | humanizeDuration }} behind: `holdfast topic describe` says why"
+      - alert: HoldfastTopicTableHasErrorRows
+        expr: max without (instance) (holdfast_metanode_topic_table_error_rows) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The table of topic {{ $labels.topic }} of tenant {{ $labels.tenant }} has {{ $value }} error rows, which lack values: `holdfast topic describe` says why. Correct its schema and run `holdfast topic reparse`, or delete them"
       - alert: HoldfastGatewayFails
         expr: rate(holdfast_gateway_faults_total[5m]) / sum without (operation, code) (rate(holdfast_gateway_requests_total[5m])) > 0.05
         for: 5m

@@ -11,6 +11,7 @@ TOPIC = {
     "max_batch_bytes": (4096, 8192),
     "cleanup_policy": ("compact,delete", "delete"),
     "function_hold_ms": (0, 1000),
+    "table_mode": ("upsert", "append"),
     "audit": ("writes", "off"),
     "properties": ({"a": "1"}, {"a": "2"}),
 }

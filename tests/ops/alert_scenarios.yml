@@ -120,6 +120,19 @@ tests:
           - exp_labels: {severity: warning, tenant: t, topic: stuck}
             exp_annotations: {summary: "The table of topic stuck of tenant t is 35m 0s behind: `holdfast topic describe` says why"}
 
+  - name: error rows are reported until they are gone
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_topic_table_error_rows{instance="a",tenant="t",topic="bad"}', values: 3x10 0x10}
+      - {series: 'holdfast_metanode_topic_table_error_rows{instance="a",tenant="t",topic="good"}', values: 0x20}
+    alert_rule_test:
+      - alertname: HoldfastTopicTableHasErrorRows
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: t, topic: bad}
+            exp_annotations: {summary: "The table of topic bad of tenant t has 3 error rows, which lack values: `holdfast topic describe` says why. Correct its schema and run `holdfast topic reparse`, or delete them"}
+      - {alertname: HoldfastTopicTableHasErrorRows, eval_time: 15m, exp_alerts: []}
+
   - name: the errors of callers are not faults of a gateway
     interval: 1m
     input_series:

@@ -60,6 +60,12 @@ def test_commands_that_0_4_0_does_not_know_need_a_later_level():
         {"revoke_old_keys": {"stops_triggers": True}},
         {"create_topic": {"request": {"settings": {"function_hold_ms": 1}}}},
         {"update_topic": {"request": {"settings": {"function_hold_ms": 0}}}},
+        {"create_topic": {"request": {"settings": {"table_mode": "upsert"}}}},
+        {"update_topic": {"request": {"settings": {"table_schema_registry": "http://r"}}}},
+        {"update_topic": {"request": {"reparse_table": True}}},
+        {"claim_table": {"is_new_writer": True}},
+        {"report_table": {"error_rows": 0}},
+        {"report_table": {"activity": "busy"}},
     ],
 )
 def test_arguments_that_0_4_0_would_ignore_need_a_later_level(operation):

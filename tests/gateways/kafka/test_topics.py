@@ -106,6 +106,18 @@ def test_the_retention_of_offsets_is_listed_only_while_it_is_set(wire, library, 
     assert name not in described(wire, topic)
 
 
+def test_the_mode_and_the_registry_of_a_table_outlast_alter_configs(wire, topic):
+    mode, registry = "iceberg.table.mode", "iceberg.schema.registry.url"
+    assert alter(wire, topic, mode, "merge") == ErrorCode.invalid_config
+    assert not alter(wire, topic, mode, "upsert") and not alter(wire, topic, registry, "http://r")
+    resources = [{"resource_type": 2, "resource_name": topic, "configs": []}]
+    assert not ask(wire, "AlterConfigs", 2, resources=resources).responses[0].error_code
+    assert [described(wire, topic)[it] for it in (mode, registry)] == ["upsert", "http://r"]
+    resources[0]["configs"] = [{"name": registry, "value": "http://me:hunter2@r/\nx"}]
+    (refusal,) = ask(wire, "AlterConfigs", 2, resources=resources).responses
+    assert refusal.error_code and "hunter2" not in refusal.error_message
+
+
 def test_a_table_is_a_setting_that_is_listed_only_while_it_is_set(wire, library, topic):
     name, table = "iceberg.table", f"{library.volume('kafka-lake', create=True).name}.db.events"
     assert alter(wire, topic, name, "events") == ErrorCode.invalid_config

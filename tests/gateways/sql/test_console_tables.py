@@ -1,5 +1,7 @@
 """The console's pages of tables, which it reads through a SQL gateway."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -84,3 +86,24 @@ def test_a_table_leads_to_its_query_and_its_topic(served, library, volume, order
         follow(page, "fed")
         follow(page, volume.name)
         expect(page.get_by_role("heading", name="Consumer groups")).to_be_visible()
+
+
+@pytest.mark.heavy
+def test_the_pages_of_a_topic_and_its_table_show_error_rows_as_text(served, volume, orders):
+    def with_error_rows(route):
+        reply = route.fetch().json()
+        for topic in reply.get("topics") or [reply["info"]]:
+            topic["table_progress"] |= {"error_rows": 2, "error_example": MARKUP}
+        route.fulfill(json=reply)
+
+    url = f"http://{served.gateway_address('console')}/"
+    with chromium() as browser, console_page(browser, url) as page:
+        page.route(re.compile(r"/api/(table|topic)\?"), with_error_rows)
+        log_in(page, served.key)
+        page.goto(f"{url}#/table?volume={volume.name}&namespace=shop&name=fed")
+        advice = page.get_by_text(f"2 error rows, such as: {MARKUP}")
+        expect(advice).to_contain_text(f"holdfast topic reparse {volume.name}")
+        follow(page, volume.name)
+        expect(page.get_by_role("heading", name="Consumer groups")).to_be_visible()
+        expect(advice).to_be_visible()
+        assert page.locator("main img").count() == 0

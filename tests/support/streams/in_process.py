@@ -1,5 +1,7 @@
 """Topics on a metadata state machine without processes."""
 
+from contextlib import suppress
+
 import pytest
 
 import holdfast
@@ -43,12 +45,13 @@ class WithTopics(InProcess):
         self.streams = holdfast.Streams(self)
         return holdfast.Topic(self.streams, self.streams.create("t", **settings))
 
-    def link_table(self):
+    def link_table(self, name="t"):
         """Gives the topic a table, and returns the id of the table's key."""
-        self.volume("lake", create=True)
+        with suppress(holdfast.AlreadyExists):
+            self.volume("lake", create=True)
         caller = Caller(self.principal.tenant_number, None)
-        key = new_table_key(Secret(bytes(32)), caller, "t", "lake.db.t", self.rig.now_ms)
-        request = pb.TopicRequest(topic="t", settings=pb.TopicSettings(table="lake.db.t"))
+        key = new_table_key(Secret(bytes(32)), caller, name, "lake.db.t", self.rig.now_ms)
+        request = pb.TopicRequest(topic=name, settings=pb.TopicSettings(table="lake.db.t"))
         command = records.TopicCommand(principal=self.principal, request=request, table_key=key)
         self.rig.apply(update_topic=command)
         return key.info.id

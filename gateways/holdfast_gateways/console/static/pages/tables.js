@@ -5,6 +5,7 @@ import { h } from "../dom.js";
 import { bytes, count, counted, dateTime, NONE } from "../format.js";
 import { nameColumn, table } from "../table.js";
 import { badge, button, empty, facts, heading, link, reload, section, url } from "../widgets.js";
+import { tableNotices } from "./topics.js";
 
 const fullName = (it) => `${it.volume}.${it.namespace}.${it.name}`;
 const known = (value, format) => (value == null ? NONE : format(value));
@@ -57,8 +58,8 @@ export const tables = {
   ],
 };
 
-function feed({ name, table_progress: { lag_records: lag, problem } }) {
-  const state = problem || `${counted(lag, "record")} behind`;
+function feed({ name, table_progress: { lag_records: lag } }) {
+  const state = `${counted(lag, "record")} behind`;
   return ["Fed by the topic", [link(name, "topic", { topic: name }), ` (${state})`]];
 }
 
@@ -78,6 +79,7 @@ export const icebergTable = {
         button("Refresh", reload),
         button("Query", () => (location.hash = url("query", { statement })), "primary"),
       ),
+      ...topics.flatMap(tableNotices),
       h(
         "div.card",
         facts(

@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { bytes, count, counted, dotted, duration } from "../format.js";
 import { nameColumn, namedTable, numberColumn, table, timeColumn } from "../table.js";
-import { heading, link, section } from "../widgets.js";
+import { heading, link, notice, section } from "../widgets.js";
 
 function retention({ retention_ms: ms, retention_bytes: size, cleanup_policy: policy }) {
   if (policy === "compact") return "Compacted";
@@ -35,6 +35,20 @@ const NO_TOPICS = [
 ];
 const NO_GROUPS = ["No groups", "A group appears here once it has committed an offset."];
 
+/** Returns the notices about a topic's table. */
+export function tableNotices({ name, table_progress: progress }) {
+  if (!progress) return [];
+  const { problem, activity, error_rows: rows, error_example: example } = progress;
+  const subject = `The table of ${name}`;
+  const errors = `${subject} has ${counted(rows, "error row")}, such as: ${example}.`;
+  const advice = ` Correct its schema and run holdfast topic reparse ${name}, or delete them.`;
+  return [
+    problem && notice("bad", `${subject} waits: ${problem}`),
+    activity && notice("warn", `${subject} is busy: ${activity}`),
+    rows && notice("warn", errors, advice),
+  ].filter(Boolean);
+}
+
 export const topics = {
   title: "Topics",
   isLive: true,
@@ -55,6 +69,7 @@ export const topic = {
     const kept = `Retention: ${retention(info)}`;
     return [
       heading(info.name, dotted(counted(records, "record"), bytes(info.used_bytes), kept)),
+      ...tableNotices(info),
       section("Consumer groups", namedTable("groups", GROUP_COLUMNS, groups, ...NO_GROUPS)),
       section(
         "Partitions",
