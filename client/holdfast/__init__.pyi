@@ -58,6 +58,7 @@ from ._shared import Reason as Reason
 from ._shared import Record as Record
 from ._shared import decode_batches as decode_batches
 from ._shared import encode_batch as encode_batch
+from ._sql import IncompleteResultWarning as IncompleteResultWarning
 from ._sql import SqlStats as SqlStats
 from ._streams.consumer import Consumer as Consumer
 from ._streams.fetching import FetchByTime as FetchByTime

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -52,6 +53,10 @@ _ANNOUNCEMENT_S = 5.0
 _LOOK_S = 0.2
 
 
+class IncompleteResultWarning(UserWarning):
+    """A statement has read a column of a topic's table that lacks the values of some records."""
+
+
 @dataclass(slots=True)
 class SqlStats:
     """What statements have cost. `Cluster.sql` adds to it."""
@@ -69,6 +74,8 @@ class SqlStats:
     """The table's previous snapshot id, if the last statement removed or replaced rows."""
     undo_statement: str | None = None
     """A statement that restores the table's rows to `previous_snapshot_id`."""
+    warnings: tuple[str, ...] = ()
+    """The text of each `IncompleteResultWarning` of the last statement."""
 
 
 class SqlClient(ABC):
@@ -188,6 +195,7 @@ class _Call:
         import pyarrow as pa
 
         self._stats.previous_snapshot_id = self._stats.undo_statement = None
+        self._stats.warnings = ()
         with ThreadPoolExecutor(_PARALLEL_MAX) as threads, ExitStack() as held:
             held.callback(self._close)  # Closing cancels the calls that the threads wait for.
             channel = self._connect(gateways)
@@ -203,6 +211,11 @@ class _Call:
         if previous := metadata.get(flight.PREVIOUS_SNAPSHOT_KEY.encode()):
             self._stats.previous_snapshot_id = int(previous)
             self._stats.undo_statement = metadata[flight.UNDO_KEY.encode()].decode()
+        self._stats.warnings = (
+            *metadata.get(flight.WARNINGS_KEY.encode(), b"").decode().splitlines(),
+        )
+        for text in self._stats.warnings:
+            warnings.warn(text, IncompleteResultWarning, stacklevel=3)
         return result
 
     def _close(self) -> None:

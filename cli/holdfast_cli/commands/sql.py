@@ -6,12 +6,13 @@ import csv
 import json
 import sys
 import time
+import warnings
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from holdfast import SqlStats
+from holdfast import IncompleteResultWarning, SqlStats
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
@@ -66,7 +67,10 @@ def sql(
         except UnicodeDecodeError:
             raise InvalidArgument("the statement on standard input is not UTF-8") from None
     stats, started_s = SqlStats(), time.monotonic()
-    with connection_of(context).cluster() as cluster:
+    with (
+        connection_of(context).cluster() as cluster,
+        warnings.catch_warnings(action="ignore", category=IncompleteResultWarning),
+    ):
         result = cluster.sql(
             statement,
             parameters or [],
@@ -82,6 +86,8 @@ def sql(
         f"{counted(result.num_rows, 'row')} in {seconds:.2f} s; "
         f"{human_bytes(stats.scanned_bytes)} scanned, {human_bytes(stats.returned_bytes)} returned"
     )
+    for text in stats.warnings:
+        inform(f"warning: {text}")
     if stats.undo_statement:
         inform(f"To undo: {stats.undo_statement}")
 

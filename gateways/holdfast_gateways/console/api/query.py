@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
+import warnings
 from typing import Any
 
-from holdfast import SqlStats
+from holdfast import IncompleteResultWarning, SqlStats
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.console.api.call import Call
 from holdfast_kvstore.sql.sql_values import rows_of, spreadsheet_lines, text_of
@@ -19,6 +20,8 @@ _NAME_CHARACTERS_PER_VALUE = 16
 _CELL_MAX = 1000
 _DEADLINE_S = 50.0
 """The time limit of a statement. It is below the browser page's timeout of one minute."""
+# The page shows these warnings. They do not belong in the console's log.
+warnings.filterwarnings("ignore", category=IncompleteResultWarning, module=__name__)
 
 
 def run(call: Call) -> object:
@@ -43,6 +46,7 @@ def run(call: Call) -> object:
         "columns": [{"name": field.name, "type": str(field.type)} for field in result.schema],
         "rows": [list(map(_cell, row)) for row in rows_of(shown)],
         "spreadsheet": "".join(spreadsheet_lines(result)) if has_file else None,
+        "warnings": stats.warnings,
         "row_count": result.num_rows,
         "is_truncated": stats.is_truncated,
         "scanned_bytes": stats.scanned_bytes,

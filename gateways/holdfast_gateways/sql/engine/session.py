@@ -55,8 +55,8 @@ class Session:
         """Returns a name that no table of a user has."""
         return f"#{next(self._numbers)}"
 
-    def execute(self, sql: str) -> list[tuple[Any, ...]]:
-        return self._cursor.execute(sql).fetchall()
+    def execute(self, sql: str, parameters: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
+        return self._cursor.execute(sql, parameters).fetchall()
 
     def relation(self, sql: str) -> duckdb.DuckDBPyRelation:
         """Binds a query without running it."""

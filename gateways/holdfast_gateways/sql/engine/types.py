@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 
 import duckdb
 import pyarrow as pa
@@ -11,6 +11,7 @@ from duckdb.sqltypes import DuckDBPyType
 
 from holdfast_gateways.sql.syntax.tokens import distinct_names, quoted
 
+JSON = pa.json_()
 _AS_TEXT = ("bignum", "bit", "enum", "geometry", "time with time zone", "union", "variant")
 _RESULT_TYPES = {
     # DuckDB sums integers in 128 bits, which Arrow lacks. A sum beyond 64 bits is an error.
@@ -29,25 +30,32 @@ def _connection() -> duckdb.DuckDBPyConnection:
 
 
 def plain_type(
-    kind: pa.DataType, leaf: Callable[[pa.DataType], pa.DataType] | None = None
+    kind: pa.DataType,
+    leaf: Callable[[pa.DataType], pa.DataType] | None = None,
+    keeps_json: bool = False,
 ) -> pa.DataType:
     """Returns a type without views, dictionaries, metadata or extensions other than UUID."""
-    types = pa.types
+    types, inner = pa.types, partial(plain_type, leaf=leaf, keeps_json=keeps_json)
     if types.is_dictionary(kind) or types.is_run_end_encoded(kind):
-        return plain_type(kind.value_type, leaf)
+        return inner(kind.value_type)
     if isinstance(kind, pa.BaseExtensionType) and kind != pa.uuid():
-        return plain_type(kind.storage_type, leaf)
+        return JSON if keeps_json and isinstance(kind, pa.JsonType) else inner(kind.storage_type)
     if types.is_map(kind):
-        return pa.map_(plain_type(kind.key_type, leaf), plain_type(kind.item_type, leaf))
+        return pa.map_(inner(kind.key_type), inner(kind.item_type))
     if types.is_struct(kind):
-        return pa.struct([(field.name, plain_type(field.type, leaf)) for field in kind])
+        return pa.struct([(field.name, inner(field.type)) for field in kind])
     if hasattr(kind, "value_type"):
-        return pa.list_(plain_type(kind.value_type, leaf))
+        return pa.list_(inner(kind.value_type))
     if kind in (pa.string_view(), pa.large_string()):
         return pa.string()
     if kind in (pa.binary_view(), pa.large_binary()):
         return pa.binary()
     return leaf(kind) if leaf else kind
+
+
+def has_json(kind: pa.DataType) -> bool:
+    """Returns whether a type is JSON, or has a field that is."""
+    return bool(plain_type(kind) != plain_type(kind, keeps_json=True))
 
 
 def client_schema(schema: pa.Schema) -> pa.Schema:
@@ -99,7 +107,7 @@ def arrow_type(kind: DuckDBPyType, is_wide: bool = False) -> pa.DataType:
     if kind.id in _RESULT_TYPES:
         return _RESULT_TYPES[kind.id]
     if kind.id not in ("list", "array", "map", "struct", "tuple"):
-        return arrow_leaf(str(kind))
+        return JSON if str(kind) == "JSON" else arrow_leaf(str(kind))
     children = ((name, it) for name, it in kind.children if isinstance(it, DuckDBPyType))
     inner = [(name, arrow_type(it, is_wide)) for name, it in children]
     if kind.id in ("struct", "tuple"):

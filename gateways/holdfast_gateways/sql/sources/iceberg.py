@@ -7,10 +7,11 @@ filled with nulls. pyiceberg reads the others, such as those with position delet
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import starmap
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -20,11 +21,13 @@ from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
 from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent, ManifestFile
 from pyiceberg.schema import Schema
 from pyiceberg.table import DataScan, FileScanTask
+from pyiceberg.table.metadata import TableMetadata
 
 from holdfast.errors import ConditionFailed, Unsupported
-from holdfast_gateways.sql.engine.types import plain_type
+from holdfast_gateways.sql.engine.types import JSON, plain_type
 from holdfast_gateways.sql.sources.footers import footer_of
 from holdfast_gateways.sql.sources.manifests import manifests_of
+from holdfast_gateways.sql.sources.misfits import report_misfits
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.parquet_scans import ROW_INDEX, by_file, parquet_scan
 from holdfast_gateways.sql.sources.scope import Scope
@@ -41,6 +44,7 @@ from holdfast_gateways.sql.sources.source import (
 )
 from holdfast_gateways.tables import VolumeFileIO, Warehouse
 from holdfast_gateways.tables.corrections import Planner, deleted_positions, read_batches
+from holdfast_gateways.tables.topics import marks
 
 Names = tuple[str, ...]
 _FIELD_ID = b"PARQUET:field_id"
@@ -52,14 +56,30 @@ _PREDICATES = {
     "in": expressions.In,
     "prefix": expressions.StartsWith,
 }
+_IS_NULL: Any = expressions.IsNull
 FILE, ROW = "#file", "#row"
 POSITION = pa.schema({FILE: pa.int64(), ROW: pa.int64()})
 """The number of a row's file among those scanned, and its position among the file's live rows."""
 
 
-def arrow_schema(schema: Schema) -> pa.Schema:
-    """Returns the columns of a table as queries see them."""
-    return pa.schema([(it.name, plain_type(it.type)) for it in schema_to_pyarrow(schema)])
+def arrow_schema(metadata: TableMetadata, schema: Schema | None = None) -> pa.Schema:
+    """Returns the columns of a table as queries see them, by default its current ones."""
+    return typed_schema(schema or metadata.schema(), marks.field_ids(metadata, marks.JSON_FIELDS))
+
+
+def typed_schema(schema: Schema, json_ids: Collection[int]) -> pa.Schema:
+    """Returns columns in plain types, and with the type JSON for the strings with these ids."""
+
+    def typed(field: pa.Field) -> pa.DataType:
+        if pa.types.is_map(kind := field.type):
+            return pa.map_(typed(kind.key_field), typed(kind.item_field))
+        if pa.types.is_struct(kind):
+            return pa.struct([(it.name, typed(it)) for it in kind])
+        if kind.num_fields:
+            return pa.list_(typed(kind.value_field))
+        return JSON if id_of(field) in json_ids and kind == pa.large_string() else plain_type(kind)
+
+    return pa.schema([(it.name, typed(it)) for it in schema_to_pyarrow(schema)])
 
 
 def table_source(scope: Scope, volume: str, name: Names, share: Share | None) -> Source:
@@ -87,22 +107,47 @@ def table_source(scope: Scope, volume: str, name: Names, share: Share | None) ->
         sizes = {(task.file.file_path, ""): task.file.file_size_in_bytes for task in tasks}
         return f"{table.metadata.table_uuid} {schema_id} {snapshot_id}", sizes
 
-    return Source(reader.arrow, lambda it: reader.rows(reader.tasks(it.bounds), it), files=files)
+    return Source(
+        reader.arrow,
+        lambda it: reader.rows(reader.tasks(it.bounds), it),
+        files=files,
+        check=reader.check,
+    )
 
 
 class TableReader:
     """Reads the rows of one snapshot of an Iceberg table."""
 
     def __init__(self, scope: Scope, scan: DataScan, schema: Schema, share: Share | None) -> None:
-        self._scope, self._scan, self._schema, self._share = scope, scan, schema, share
+        self._scope, self._scan, self.schema, self._share = scope, scan, schema, share
         self._with_ids = schema_to_pyarrow(schema)
-        self.arrow = arrow_schema(schema)
+        self.arrow = arrow_schema(scan.table_metadata, schema)
 
-    def tasks(self, bounds: Sequence[Bound]) -> list[FileScanTask]:
+    @cached_property
+    def _manifests(self) -> list[ManifestFile]:
+        snapshot = self._scan.snapshot()
+        return manifests_of(snapshot, self._scan.io) if snapshot else []
+
+    def check(self, scan: Scan) -> None:
+        """Warns or raises if a scan would miss the values of error rows."""
+        topics = marks.topics_of(self._scan.table_metadata)
+        report_misfits(self._scope, topics, self.arrow.names, scan, self._error_rows)
+
+    def _error_rows(self, scan: Scan) -> str:
+        error_id = self.schema.find_field(marks.ERROR).field_id
+        tasks = [
+            it
+            for it in self.tasks(scan.bounds, keeps_nulls=True)
+            if (it.file.null_value_counts or {}).get(error_id) != it.file.record_count
+        ]
+        return self.rows(tasks, scan) if tasks else ""
+
+    def tasks(self, bounds: Sequence[Bound], keeps_nulls: bool = False) -> list[FileScanTask]:
+        """Returns the files that may have rows within the bounds, or with nulls if asked."""
         scan, current = self._scan, self._scan.table_metadata.schema()
         # Prune only if the scan uses the current schema. pyiceberg resolves a filter's names in
         # that schema, and a name may have meant another column in an older one.
-        for column, operator, value in bounds if current == self._schema else ():
+        for column, operator, value in bounds if current == self.schema else ():
             # Iceberg may lack the comparison, or overflow as it finds the partitions for it.
             with suppress(TypeError, ValueError, OverflowError):
                 predicate = _PREDICATES[operator](column, value)
@@ -110,8 +155,8 @@ class TableReader:
                     inclusive_projection(current, spec)(predicate)
                     strict_projection(current, spec)(predicate)
                 if "." not in column:  # Iceberg would take it for a nested field.
-                    scan = scan.filter(predicate)
-        manifests = manifests_of(snapshot, scan.io) if (snapshot := scan.snapshot()) else []
+                    scan = scan.filter(predicate | _IS_NULL(column) if keeps_nulls else predicate)
+        manifests = self._manifests
         self._refuse_equality_deletes(manifests)
         tasks = list(Planner(scan.table_metadata, scan.io, scan.row_filter).plan_files(manifests))
         if self._share is None:
@@ -168,12 +213,12 @@ class TableReader:
         file = OpenFile(self._scope, io.volume, io.path_of(task.file.file_path))
         if task.delete_files or task.file.file_format != FileFormat.PARQUET:
             return file, None
-        stored = {_id_of(it): it for it in footer_of(file).schema}
+        stored = {id_of(it): it for it in footer_of(file).schema}
         if len({it.name.lower() for it in stored.values()}) < len(stored):
             return file, None
         spec = self._scan.table_metadata.specs()[task.file.spec_id]
         names = []
-        for field, wanted in zip(self._schema.fields, self._with_ids, strict=True):
+        for field, wanted in zip(self.schema.fields, self._with_ids, strict=True):
             if (found := stored.get(field.field_id)) is None:
                 has_value = field.initial_default is not None
                 if None in stored or has_value or spec.fields_by_source_id(field.field_id):
@@ -185,9 +230,12 @@ class TableReader:
                 return file, None
         return file, tuple(names)
 
-    def batches(self, tasks: list[FileScanTask], names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+    def batches(
+        self, tasks: list[FileScanTask], names: Sequence[str], schema: Schema | None = None
+    ) -> Iterator[pa.RecordBatch]:
         """Yields the live rows of files, in the same order whichever columns are named."""
-        fields = [it for it in self._schema.fields if it.name in names] or self._schema.fields
+        schema = schema or self.schema
+        fields = [it for it in schema.fields if it.name in names] or schema.fields
         metadata, io = self._scan.table_metadata, self._scan.io
         scan = ArrowScan(metadata, io, Schema(*fields), expressions.AlwaysTrue())
         for task in tasks:
@@ -196,7 +244,8 @@ class TableReader:
                 yield from (batch.slice(at, BATCH_ROWS) for at in range(0, len(batch), BATCH_ROWS))
 
 
-def _id_of(field: pa.Field) -> int | None:
+def id_of(field: pa.Field) -> int | None:
+    """Returns the Iceberg id of a field."""
     number = (field.metadata or {}).get(_FIELD_ID)
     return None if number is None else int(number)
 
@@ -206,16 +255,16 @@ def _matches_by_name(stored: pa.DataType, wanted: pa.DataType) -> bool:
     if pa.types.is_map(wanted) and pa.types.is_map(stored):
         pairs = [(stored.key_field, wanted.key_field), (stored.item_field, wanted.item_field)]
     elif pa.types.is_struct(wanted) and pa.types.is_struct(stored):
-        by_name, ids = {it.name.lower(): it for it in stored}, {_id_of(it) for it in stored}
+        by_name, ids = {it.name.lower(): it for it in stored}, {id_of(it) for it in stored}
         pairs = [(by_name[it.name.lower()], it) for it in wanted if it.name.lower() in by_name]
         if (
             not pairs
             or len(by_name) < len(stored)
-            or sum(_id_of(it) in ids for it in wanted) != len(pairs)
+            or sum(id_of(it) in ids for it in wanted) != len(pairs)
         ):
             return False
     elif hasattr(wanted, "value_field") and hasattr(stored, "value_field"):
         pairs = [(stored.value_field, wanted.value_field)]
     else:
         return not (stored.num_fields or wanted.num_fields)
-    return all(_id_of(a) == _id_of(b) and _matches_by_name(a.type, b.type) for a, b in pairs)
+    return all(id_of(a) == id_of(b) and _matches_by_name(a.type, b.type) for a, b in pairs)

@@ -26,10 +26,16 @@ def _once(io: Any, location: str, how: object, parse: Callable[[], list[Any]]) -
 
 
 class _Manifest(ManifestFile):
+    """A manifest that is opened once, however many scans of one statement are planned with it."""
+
+    _live: list[Any] | None = None
+
     def fetch_manifest_entry(self, io: Any, discard_deleted: bool = True) -> list[Any]:
         inherited = (self.added_snapshot_id, self.sequence_number, self.partition_spec_id)
         parse = partial(super().fetch_manifest_entry, io, discard_deleted)
-        return _once(io, self.manifest_path, (*inherited, discard_deleted), parse)
+        if discard_deleted and self._live is None:
+            self._live = _once(io, self.manifest_path, inherited, parse)
+        return self._live or [] if discard_deleted else parse()
 
 
 def manifests_of(snapshot: Snapshot, io: Any) -> list[ManifestFile]:

@@ -45,6 +45,8 @@ class Scope:
         self.cluster, self.job, self.database, self.limits = cluster, job, database, database.limits
         self.tables: dict[tuple[str, tuple[str, ...]], Table] = {}
         self.scanned_bytes = 0
+        self.warnings: dict[str, None] = {}
+        """The distinct warnings for the caller, in order."""
         self.held = ExitStack()
         self._lock = Lock()
         self._failure: Exception | None = None

@@ -66,6 +66,8 @@ class Source:
     """Whether `rows` heeds its argument, so that it is worth a plan to find it."""
     files: Callable[[Sequence[Bound]], Divisible] | None = None
     """Returns what a scan would read, if it can be spread over gateways."""
+    check: Callable[[Scan], None] | None = None
+    """Warns or raises if a scan would miss values."""
 
 
 class FileTable(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import accumulate, count
 
@@ -102,6 +102,13 @@ class Tokens:
 
 
 tokens_of = lru_cache(4)(Tokens)
+
+
+def names_in(sql: str, names: Iterable[str]) -> set[str]:
+    """Returns those of the names that occur in a statement, in any case."""
+    tokens = tokens_of(sql)
+    found = {tokens.name(at).lower() for at in range(len(tokens))}
+    return {it for it in names if it.lower() in found}
 
 
 def quoted(name: str) -> str:

@@ -1,22 +1,25 @@
-"""ALTER TABLE's changes of columns. No file is rewritten, because files know columns by id."""
+"""ALTER TABLE's changes of columns. Files know columns by id, so only retyping rewrites them."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
 
+import pyarrow as pa
 from pyiceberg import types as t
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.update.schema import UpdateSchema
 
 from holdfast.errors import AlreadyExists, InvalidArgument, NotFound
+from holdfast_gateways.sql.engine.types import JSON, has_json
 from holdfast_gateways.sql.sources.catalog import Name
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.definitions import declared_schema
+from holdfast_gateways.sql.worker.json_fields import mark_json, with_strings
 from holdfast_gateways.sql.worker.row_changes import attempts, kept_changing
-from holdfast_gateways.tables.corrections import iceberg_schema
+from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.columns import check_schema
 
 _Fields = Sequence[t.NestedField]
@@ -26,10 +29,10 @@ _REWRITE = "write the table again with CREATE OR REPLACE TABLE ... AS SELECT"
 
 def alter_columns(scope: Scope, name: Name, statement: Statement) -> None:
     """Adds, renames, widens or drops columns, and repeats that after a conflict."""
-    declared: _Fields = ()
+    columns = pa.schema([])
     if statement.kind in ("add_columns", "widen_column"):
-        is_added = statement.kind == "add_columns"
-        declared = iceberg_schema(declared_schema(scope, statement.sql, is_added)).fields
+        columns = declared_schema(scope, statement.sql, statement.kind == "add_columns")
+    declared = with_strings(columns).fields
     if statement.kind == "widen_column" and len(declared) > 1:
         raise InvalidArgument("ALTER COLUMN changes one column at a time")
     for table in attempts(scope, name):
@@ -40,7 +43,12 @@ def alter_columns(scope: Scope, name: Name, statement: Statement) -> None:
                 if not (is_taken and "optional" in statement.clauses):
                     _check_free(metadata.schema().fields, field.name)
                     update.add_column((field.name,), field.field_type, field.doc)
-            _change(update, metadata, statement, declared)
+            retyped = _change(update, metadata, statement, columns)
+        if retyped:
+            raise InvalidArgument("that column cannot change to this type")
+        if statement.kind == "add_columns":
+            added = (it for it in columns if not _named(metadata.schema().fields, it.name))
+            mark_json(transaction, pa.schema(added))
         new = transaction.table_metadata
         _check_mapping(metadata, new)
         if any(it.startswith("holdfast.topic.") for it in metadata.properties):
@@ -52,8 +60,9 @@ def alter_columns(scope: Scope, name: Name, statement: Statement) -> None:
 
 
 def _change(
-    update: UpdateSchema, metadata: TableMetadata, statement: Statement, declared: _Fields
-) -> None:
+    update: UpdateSchema, metadata: TableMetadata, statement: Statement, columns: pa.Schema
+) -> int | None:
+    """Stages a change, or returns the id of a field of a topic's table that must be retyped."""
     schema, dropped = metadata.schema(), set()
     partitions = {it.source_id for spec in metadata.partition_specs for it in spec.fields}
     for parts in statement.columns:
@@ -74,14 +83,28 @@ def _change(
             _check_free([it for it in siblings if it is not field], statement.options["to"])
             update.rename_column(path, statement.options["to"])
         elif statement.kind == "widen_column":
-            _check_wider(path, field.field_type, declared[0].field_type)
-            update.update_column(path, declared[0].field_type)
+            old, new = field.field_type, with_strings(columns).fields[0].field_type
+            is_json = columns.types == [JSON]
+            if has_json(columns.types[0]) and not is_json:
+                raise InvalidArgument("ALTER COLUMN takes JSON only as the whole type of a field")
+            was_json = field.field_id in marks.field_ids(metadata, marks.JSON_FIELDS)
+            is_wider = was_json == is_json and _is_wider(old, new)
+            if marks.topics_of(metadata) and (old == new or not is_wider):
+                return field.field_id
+            if not is_wider:
+                raise InvalidArgument(
+                    f"column {path!r} cannot change from {'JSON' if was_json else old} to "
+                    f"{'JSON' if is_json else new}. Only INT widens to BIGINT, REAL to DOUBLE, and "
+                    f"a DECIMAL to more digits of the same scale: {_REWRITE}"
+                )
+            update.update_column(path, new)
         else:
             dropped.add(field.field_id)
             if dropped >= {it.field_id for it in siblings}:
                 whole = "struct" if parts[1:] else "table"
                 raise InvalidArgument(f"{path!r} is the last column of its {whole}: drop that")
             update.delete_column(path)
+    return None
 
 
 def _named(fields: _Fields, name: str) -> t.NestedField | None:
@@ -104,17 +127,11 @@ def _check_free(siblings: _Fields, name: str) -> None:
         raise AlreadyExists(f"the table already has a column {name!r}")
 
 
-def _check_wider(path: str, old: t.IcebergType, new: t.IcebergType) -> None:
+def _is_wider(old: t.IcebergType, new: t.IcebergType) -> bool:
     """Allows what Iceberg's specification does. pyiceberg would also change a decimal's scale."""
     if isinstance(old, t.DecimalType) and isinstance(new, t.DecimalType):
-        is_wider = new.scale == old.scale and new.precision >= old.precision
-    else:
-        is_wider = (old, new) in _WIDER or (old.is_primitive and old == new)
-    if not is_wider:
-        raise InvalidArgument(
-            f"column {path!r} cannot change from {old} to {new}. Only INT widens to BIGINT, REAL "
-            f"to DOUBLE, and a DECIMAL to more digits of the same scale: {_REWRITE}"
-        )
+        return new.scale == old.scale and new.precision >= old.precision
+    return (old, new) in _WIDER or (old.is_primitive and old == new)
 
 
 def _check_mapping(old: TableMetadata, new: TableMetadata) -> None:

@@ -19,6 +19,7 @@ from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.definitions import declared_schema, redefine
 from holdfast_gateways.sql.worker.exports import copy_to_file
 from holdfast_gateways.sql.worker.inserts import inserted_batches
+from holdfast_gateways.sql.worker.json_fields import mark_json, with_strings
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.restoring import restore
 from holdfast_gateways.sql.worker.row_changes import change_rows
@@ -144,7 +145,11 @@ def _open(
     for depth in range(1, len(identifier)):
         if not warehouse.namespace_exists(identifier[:depth]):
             warehouse.create_namespace_if_not_exists(identifier[:depth])
-    return warehouse.create_table_transaction(identifier, schema, properties=dict(properties))
+    transaction = warehouse.create_table_transaction(
+        identifier, with_strings(schema), properties=dict(properties)
+    )
+    mark_json(transaction, schema)
+    return transaction
 
 
 def _store(
@@ -155,7 +160,7 @@ def _store(
     must_be_new: bool = False,
 ) -> Outcome:
     with FileWriter(scope, transaction) as writer:
-        writer.write(batches)
+        writer.write(batches, are_new=True)
         files = writer.flush()
     if committed := commit(transaction, files, None if replaces else ()):
         count = sum(file.record_count for file in files)

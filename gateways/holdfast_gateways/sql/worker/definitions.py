@@ -15,11 +15,12 @@ from pyiceberg.types import UUIDType
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.engine.types import arrow_type
-from holdfast_gateways.sql.sources.iceberg import arrow_schema
+from holdfast_gateways.sql.sources.iceberg import arrow_schema, typed_schema
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.syntax.tokens import NUMBER, Edits, Tokens
+from holdfast_gateways.sql.worker.json_fields import json_ids, mark_json, with_strings
 from holdfast_gateways.sql.worker.storing import storable_schema
-from holdfast_gateways.tables.corrections import iceberg_schema, stage
+from holdfast_gateways.tables.corrections import stage
 
 _UNENFORCED = re.compile(
     "AS|CHECK|CONSTRAINT|DEFAULT|FOREIGN|PRIMARY|REFERENCES|UNIQUE|COLLATE|GENERATED|ON|"
@@ -86,8 +87,11 @@ def redefine(
     fields on those columns are kept too.
     """
     old = transaction.table_metadata.schema()
-    new = assign_fresh_schema_ids(iceberg_schema(schema))
-    before, after = arrow_schema(old), arrow_schema(new)
+    new = assign_fresh_schema_ids(with_strings(schema))
+    before, after = (
+        arrow_schema(transaction.table_metadata),
+        typed_schema(new, json_ids(schema, new)),
+    )
     kept = {it.name for it in before if it in after}
     gone = [
         it.name
@@ -102,6 +106,7 @@ def redefine(
                 spec.remove_field(name)
     if before != after:
         _set_columns(transaction, new, kept)
+        mark_json(transaction, schema)
     if partitioning:
         with transaction.update_spec() as spec:
             for item in partitioning:

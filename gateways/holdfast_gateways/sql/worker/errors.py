@@ -79,6 +79,8 @@ def _message_of(error: duckdb.Error) -> str:
     for pattern, replacement in _REPLACEMENTS.items():
         message = re.sub(pattern, replacement, message)
     message = as_written(message)[:_MESSAGE_MAX]
+    if message.startswith("Malformed JSON"):
+        return f"{message}: read JSON as text with COLUMN ->> '$', or make JSON with to_json(TEXT)"
     if _OVERFLOW.search(message):
         advice = "CAST an operand to a wider type, such as BIGINT, DECIMAL(38, 0) or DOUBLE"
         return f"{message.rstrip('.! ')}: {advice}"

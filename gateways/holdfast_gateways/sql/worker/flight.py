@@ -182,6 +182,11 @@ class FlightCall:
             flight.UNDO_KEY: f"RESTORE TABLE {name} TO VERSION AS OF {previous}",
         }
 
+    def _warnings(self) -> dict[str, str]:
+        """Returns the metadata with the call's warnings."""
+        text = "\n".join(self._scope.warnings)
+        return {flight.WARNINGS_KEY: text} if text else {}
+
     def _require_autocommit(self, names_transaction: bool) -> None:
         if names_transaction or self._scope.job.in_transaction:
             raise Unsupported(
@@ -205,6 +210,7 @@ class FlightCall:
             endpoints = self._spread(request, query)
         else:  # Run a change now instead of in DoGet, which a client may call twice or not at all.
             count, undo = self._change(request)
+            undo |= self._warnings()
             schema = _COUNT.with_metadata(undo)
             endpoints = [self._endpoint({"count": count, "undo": undo})]
         return pb.FlightInfo(
@@ -228,7 +234,7 @@ class FlightCall:
         files, count = sorted(sizes, key=sizes.__getitem__), min(len(uris), len(sizes))
         return [
             self._endpoint(
-                request | {"share": (version, files[number::count])},
+                request | {"share": (version, files[number::count]), "warnings": self._warnings()},
                 *(uris[number:] + uris[:number])[:3],
             )
             for number in range(count)
@@ -250,6 +256,8 @@ class FlightCall:
             query = self._query(content)
             schema = client_schema(query.schema())
             batches = query.batches(schema)
+            if warnings := content.get("warnings") or self._warnings():
+                schema = schema.with_metadata(warnings)
             # Compute the first batch before sending the schema. Clients report an error more
             # clearly if it arrives before the schema.
             return flight.encode(schema, chain(list(islice(batches, 1)), batches))

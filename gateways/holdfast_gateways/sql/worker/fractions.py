@@ -20,7 +20,7 @@ _FRACTION = re.compile(r"\d*\.\d*")
 
 def as_double(kind: pa.DataType) -> pa.DataType:
     """Returns a plain type with doubles in place of its decimals."""
-    return plain_type(kind, lambda it: pa.float64() if pa.types.is_decimal(it) else it)
+    return plain_type(kind, lambda it: pa.float64() if pa.types.is_decimal(it) else it, True)
 
 
 def may_have_literals(sql: str, result: pa.Schema) -> bool:

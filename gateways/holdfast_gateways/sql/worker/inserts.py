@@ -23,7 +23,7 @@ _VALUES, _VALUES_CHARACTERS = "VALUES", 100_000
 def insert_query(scope: Scope, statement: Statement) -> tuple[Statement, pa.Schema]:
     """Returns the query of an INSERT, and the columns that it fills."""
     name = table_name(scope, statement.target)
-    columns = arrow_schema(scope.table(name.volume, name.identifier).schema())
+    columns = arrow_schema(scope.table(name.volume, name.identifier).metadata)
     sql, columns = inserted_rows(statement.sql, columns)
     return replace(statement, sql=sql), columns
 

@@ -26,10 +26,18 @@ from holdfast_gateways.sql.sources.source import Divisible, Scan, Share, Source
 from holdfast_gateways.sql.syntax.references import ParsedQuery, Reference
 from holdfast_gateways.sql.syntax.row_changes import TARGET
 from holdfast_gateways.sql.syntax.statements import Statement
-from holdfast_gateways.sql.syntax.tokens import NAME, PARAMETER, distinct_names, quoted, tokens_of
+from holdfast_gateways.sql.syntax.tokens import (
+    NAME,
+    PARAMETER,
+    distinct_names,
+    names_in,
+    quoted,
+    tokens_of,
+)
 from holdfast_gateways.sql.syntax.versions import MARK
 from holdfast_gateways.sql.worker import fractions, plans, results
 from holdfast_gateways.sql.worker.parameters import Constants, constants_of, with_constants
+from holdfast_gateways.tables.topics.marks import ERROR
 
 _EXPLAIN = re.compile(r"\s*EXPLAIN(\s+ANALY[SZ]E)?\b", re.IGNORECASE)
 _CLOCKS = r"NOW|TODAY|AGE|AGO|\w*(CURRENT|LOCAL|TRANSACTION)_?(LOCAL)?(DATE|TIME)\w*"
@@ -152,9 +160,20 @@ class Query:
         found = plans.scans_of(self._plan, schemas)
         return [found.get(name, Scan()) for name in schemas]
 
+    def _check(self, scans: Sequence[Scan]) -> None:
+        """Lets the sources report missing values. A divided scan is checked before its division."""
+        for source, scan in zip(self._sources, scans, strict=True):
+            if source.check and self._plan is None:
+                names = names_in(self._statement.sql, source.schema.names)
+                source.check(Scan((), names | {*source.schema.names} - {ERROR}))
+            elif source.check and scan.columns is not None:  # Otherwise the plan does not read it.
+                source.check(scan)
+
     @cached_property
     def _relation(self) -> duckdb.DuckDBPyRelation:
-        scans = iter(self._scans())
+        scans = iter(planned := self._scans())
+        if not (self._share or self._explain):
+            self._check(planned)
         views = self._define(
             lambda it, names: f"({', '.join(names)}) AS {it.rows(next(scans))}", "VIEW"
         )
@@ -245,4 +264,6 @@ class Query:
         if not files or not self._plan or not plans.is_divisible(self._plan):
             return None
         scans = plans.scans_of(self._plan, {self._empty_tables[0]: self._sources[0].schema})
+        if scans:
+            self._check([*scans.values()])
         return files(scans[self._empty_tables[0]].bounds) if scans else None

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pyarrow as pa
@@ -24,6 +25,7 @@ from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Scan, Source
 from holdfast_gateways.sql.syntax.row_changes import ACTION, changed_rows
 from holdfast_gateways.sql.syntax.statements import Statement
+from holdfast_gateways.sql.syntax.tokens import names_in
 from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.writing import FileWriter
@@ -76,7 +78,7 @@ def _apply(batch: pa.RecordBatch, target: Target, writer: FileWriter) -> int:
     """Applies the actions of some rows of the query, and returns their number."""
     target.note(batch.select([FILE, ROW, ACTION]).filter(batch[FILE].is_valid()))
     stored = batch.filter(pc.not_equal(batch[ACTION], "DELETE"))
-    writer.write([stored.drop_columns([FILE, ROW, ACTION])])
+    writer.write([stored.drop_columns([FILE, ROW, ACTION])], are_new=True)
     return int(batch.num_rows - batch[ACTION].null_count)
 
 
@@ -92,8 +94,15 @@ class Target:
     def query(self, statement: Statement, values: Sequence[pa.Scalar] | None) -> Query:
         """Returns the query of the rows that a statement changes in this table."""
         sql = changed_rows(statement.kind, statement.sql, statement.alias, self.schema)
-        source = Source(pa.schema([*self.schema, *POSITION]), self._rows)
+        source = Source(
+            pa.schema([*self.schema, *POSITION]), self._rows, check=partial(self._check, statement)
+        )
         return Query(self._scope, replace(statement, sql=sql), values, target=source)
+
+    def _check(self, statement: Statement, scan: Scan) -> None:
+        """Checks the columns that the statement names. The scan also has those that it copies."""
+        named = names_in(statement.sql, scan.columns or self.schema.names)
+        self._reader.check(scan._replace(columns=named))
 
     def _rows(self, scan: Scan) -> str:
         self._tasks = self._reader.tasks(scan.bounds)

@@ -31,7 +31,7 @@ def storable_schema(schema: pa.Schema, null_type: pa.DataType | None = None) -> 
         extension = getattr(field.type, "extension_name", "").encode()
         if b"pandas.period" in (extension, metadata.get(b"ARROW:extension:name")):
             raise InvalidArgument(f"column {field.name!r} has periods: use dt.to_timestamp()")
-        kind = plain_type(field.type, partial(_storable, field.name, null_type))
+        kind = plain_type(field.type, partial(_storable, field.name, null_type), keeps_json=True)
         _check_structs(kind, field.name)
         unit = {"doc": "microseconds"} if types.is_duration(field.type) else {}
         fields.append(pa.field(field.name, kind, field.nullable, metadata | unit))

@@ -12,7 +12,10 @@ from pyiceberg.manifest import DataFile
 from pyiceberg.table import Transaction
 
 from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.engine.types import has_json
+from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.worker.json_fields import check_json
 from holdfast_gateways.sql.worker.storing import stored
 from holdfast_gateways.tables import VolumeFileIO
 from holdfast_gateways.tables.corrections import table_of
@@ -31,6 +34,7 @@ class FileWriter:
         assert isinstance(io, VolumeFileIO)
         self._metadata, self._io = transaction.table_metadata, io
         self._schema = schema_to_pyarrow(self._metadata.schema(), {}, False)
+        self._json = [it for it in arrow_schema(self._metadata) if has_json(it.type)]
         self._file_bytes = min(_FILE_BYTES, scope.limits.memory_bytes // 16)
         self._held: list[pa.RecordBatch] = []
         self._held_bytes = 0
@@ -43,7 +47,8 @@ class FileWriter:
         if error is not None:
             self.discard()
 
-    def write(self, batches: Iterable[pa.RecordBatch]) -> None:
+    def write(self, batches: Iterable[pa.RecordBatch], are_new: bool = False) -> None:
+        """Takes rows. Their JSON is checked only if they `are_new` to the table."""
         for batch in batches:
             if unknown := set(batch.schema.names) - set(self._schema.names):
                 raise InvalidArgument(f"the table has no column {min(unknown)!r}")
@@ -51,6 +56,8 @@ class FileWriter:
                 columns = [_column(batch, field) for field in self._schema]
                 self._held.append(pa.record_batch(columns, self._schema))
                 self._held_bytes += self._held[-1].nbytes
+                for field in self._json if are_new else ():
+                    check_json(self._held[-1][field.name], field.type, field.name)
             if self._held_bytes >= self._file_bytes:
                 self.flush()
 

@@ -71,6 +71,7 @@ export const query = {
       ),
       outcome.isRunning && h("div.loading", { role: "status" }, "Running…"),
       outcome.error && notice("bad", outcome.error.message),
+      outcome.result?.warnings.map((text) => notice("warn", text)),
       outcome.result && resultOf(outcome.result),
     ];
   },
