@@ -5,7 +5,7 @@ It deletes no file. Maintenance expires snapshots by age, and removes the files 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
 from pyiceberg.table.metadata import TableMetadata
@@ -66,8 +66,12 @@ def _beyond(metadata: TableMetadata, count: int, depths: Mapping[str, int]) -> l
 
 def main_branch(metadata: TableMetadata) -> Iterator[Snapshot]:
     """Yields the current snapshot and its ancestors. pyiceberg's walk takes quadratic time."""
-    by_id = {it.snapshot_id: it for it in metadata.snapshots}
-    return _ancestry(by_id, metadata.current_snapshot_id)
+    return ancestry(metadata.snapshots, metadata.current_snapshot_id)
+
+
+def ancestry(snapshots: Iterable[Snapshot], at: int | None) -> Iterator[Snapshot]:
+    """Yields a snapshot and its ancestors, until one has expired."""
+    return _ancestry({it.snapshot_id: it for it in snapshots}, at)
 
 
 def _ancestry(by_id: Mapping[int, Snapshot], at: int | None) -> Iterator[Snapshot]:

@@ -56,6 +56,7 @@ from holdfast_gateways.tables.metadata_files import (
 )
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX, Namespaces
 from holdfast_gateways.tables.relocation import Relocation
+from holdfast_gateways.tables.rollbacks import check_rollback
 from holdfast_gateways.tables.sharing import mark_lenders, mark_shared
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.updates import check_requirements, updated
@@ -154,6 +155,7 @@ class Warehouse(Namespaces):
             rebase = Rebase(base, required, updates, retries_appends)
             check_requirements(base.metadata, rebase.required)
             if checks_files:
+                check_rollback(base.metadata, updates)
                 mark_lenders(base, updates)
             if state := self.commit_on(name, base, rebase.updates()):
                 return state

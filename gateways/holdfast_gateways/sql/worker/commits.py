@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from pyiceberg.exceptions import CommitFailedException
@@ -11,13 +11,14 @@ from pyiceberg.manifest import DataFile
 from pyiceberg.table import Transaction
 from pyiceberg.table import update as u
 from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.table.snapshots import Operation
+from pyiceberg.table.snapshots import Operation, Snapshot
 
 from holdfast_gateways.tables import VolumeFileIO, Warehouse
 from holdfast_gateways.tables.corrections import staged_in, table_of
 from holdfast_gateways.tables.file_change import FileChange, is_blind
 from holdfast_gateways.tables.history import main_branch, operation_of
 from holdfast_gateways.tables.snapshots import on_main
+from holdfast_gateways.tables.topics import marks
 from holdfast_kvstore.runtime.randomness import RANDOM
 
 _ATTEMPTS_MAX = 20
@@ -43,6 +44,7 @@ def commit(
     removed: Collection[DataFile] | None = (),
     sets_all_rows: bool = False,
     is_upsert: bool = False,
+    offsets: Mapping[str, str] | None = None,
 ) -> TableMetadata | None:
     """Commits one snapshot. Returns the new metadata, or None after a conflict.
 
@@ -54,6 +56,8 @@ def commit(
         is_upsert: Whether rows are added because the table lacks them. A concurrent append then
             conflicts too. A blind append (which read nothing) is exempt, because it can count as
             having happened after this commit.
+        offsets: The earlier offsets to which a topic's table returns, for the snapshot's summary.
+            Concurrent passes are then exempt, because their records will be applied again.
     """
     table, (redefinition, required) = table_of(transaction), staged_in(transaction)
     base, warehouse, io = table.metadata, table.catalog, table.io
@@ -63,6 +67,7 @@ def commit(
     is_append = removed is not None and not removed and not sets_all_rows
     if sets_all_rows or is_upsert or removed is None:
         allowed = [Operation.REPLACE]
+    exempt = marks.is_pass if offsets else is_blind if is_upsert else lambda _: False
     # The schema and the partition spec must not change meanwhile. With another schema, the new rows
     # would read as nulls. With another spec, scans could wrongly prune them.
     required += (*_layout_of(base), u.AssertTableUUID(uuid=base.table_uuid))
@@ -75,7 +80,10 @@ def commit(
         if len(change.gone) < len(set(removed or ())):
             break  # A compaction has already replaced some of the files to remove.
         if added or (allowed and base.current_snapshot()):
-            updates += on_main(change.write(is_append, is_blind=is_append and not is_upsert))
+            snapshot = change.write(is_append, is_blind=is_append and not is_upsert)
+            assert snapshot.summary is not None
+            snapshot.summary.additional_properties.update(offsets or {})
+            updates += on_main(snapshot)
         if not updates:
             return metadata
         try:
@@ -89,25 +97,28 @@ def commit(
             break
         time.sleep(RANDOM.uniform(0, 0.02 * attempt))
         table = warehouse.load_table(table.name())
-        if not _may_follow(base, table.metadata, allowed, is_upsert):
+        if not _may_follow(base, table.metadata, allowed, exempt):
             break
     return None
 
 
 def _may_follow(
-    base: TableMetadata, new: TableMetadata, allowed: Collection[Operation], allows_blind: bool
+    base: TableMetadata,
+    new: TableMetadata,
+    allowed: Collection[Operation],
+    is_exempt: Callable[[Snapshot], bool],
 ) -> bool:
     """Returns whether a change that was made for `base` can still be committed on top of `new`.
 
     The schema and partition spec must be unchanged, and each snapshot since `base` must be of an
-    `allowed` kind or, with `allows_blind`, a blind append. An empty `allowed` permits any snapshot.
+    `allowed` kind, or be exempt. An empty `allowed` permits any snapshot.
     """
     if new.table_uuid != base.table_uuid or _layout_of(new) != _layout_of(base):
         return False
     for snapshot in main_branch(new):
         if snapshot.snapshot_id == base.current_snapshot_id:
             return True
-        if operation_of(snapshot) not in allowed and not (allows_blind and is_blind(snapshot)):
+        if operation_of(snapshot) not in allowed and not is_exempt(snapshot):
             break
     return not allowed
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.snapshots import Snapshot
 
 PREFIX = "_record_"
 """The columns that describe the record itself have names that start with this."""
@@ -33,6 +34,11 @@ def offsets_property(topic: str) -> str:
 def topics_of(metadata: TableMetadata) -> list[str]:
     """Returns the names of the topics that have written to a table."""
     return [it[1] for it in map(_OFFSETS.fullmatch, metadata.properties) if it]
+
+
+def is_pass(snapshot: Snapshot) -> bool:
+    """Returns whether a snapshot is marked as a pass's. Those of 0.4.0 are not."""
+    return snapshot.summary is not None and snapshot.summary[WRITTEN_FOR] is not None
 
 
 def field_ids(metadata: TableMetadata, name: str) -> set[int]:
