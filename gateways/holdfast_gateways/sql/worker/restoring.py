@@ -71,7 +71,11 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
             count = sum(it.record_count for it in files)
             count += sum(_row_count(it) for it in parts if it.task.file in kept)
         removed = None if offsets else now.keys() - kept
-        if committed := commit(transaction, files, removed, True, is_appended, offsets):
+        # As for a MERGE, a concurrent pass's append can count as having come afterwards.
+        committed = commit(
+            transaction, files, removed, sets_all_rows=True, is_upsert=is_appended, offsets=offsets
+        )
+        if committed:
             for topic in topics if offsets else ():
                 scope.cluster.streams.configure(topic)  # This makes the table due for a pass.
             return outcome_of(count, committed)
