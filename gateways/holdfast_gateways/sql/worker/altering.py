@@ -19,8 +19,10 @@ from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.definitions import declared_schema
 from holdfast_gateways.sql.worker.json_fields import mark_json, with_strings
 from holdfast_gateways.sql.worker.row_changes import attempts, kept_changing
+from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.columns import check_schema
+from holdfast_gateways.tables.topics.retyping import change_type
 
 _Fields = Sequence[t.NestedField]
 _WIDER = ((t.IntegerType(), t.LongType()), (t.FloatType(), t.DoubleType()))
@@ -45,7 +47,9 @@ def alter_columns(scope: Scope, name: Name, statement: Statement) -> None:
                     update.add_column((field.name,), field.field_type, field.doc)
             retyped = _change(update, metadata, statement, columns)
         if retyped:
-            raise InvalidArgument("that column cannot change to this type")
+            warehouse, is_json = Warehouse(scope.volume(name.volume)), columns.types == [JSON]
+            change_type(warehouse, name.identifier, retyped, declared[0].field_type, is_json)
+            return
         if statement.kind == "add_columns":
             added = (it for it in columns if not _named(metadata.schema().fields, it.name))
             mark_json(transaction, pa.schema(added))

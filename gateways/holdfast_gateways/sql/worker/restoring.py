@@ -36,6 +36,7 @@ from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import TableState, VolumeFileIO
 from holdfast_gateways.tables.own_files import OwnFiles
 from holdfast_gateways.tables.topics import marks
+from holdfast_gateways.tables.topics.conversion import converted
 
 _Files = dict[DataFile, list[set[DataFile] | None]]
 """The deletes of each listing of a data file, or None if only some of its rows are wanted."""
@@ -114,11 +115,10 @@ def _batches(table: Table, part: Part, is_retyped: bool) -> Iterator[pa.RecordBa
     reader, start = part.reader, 0
     wanted = np.zeros(part.task.file.record_count, np.bool_)
     wanted[slice(None) if part.rows is None else part.rows] = True
-    if is_retyped:
-        raise InvalidArgument("a column has another type now")
+    json_ids = marks.field_ids(table.metadata, marks.JSON_FIELDS)
     for batch in reader.batches([part.task], (), None if is_retyped else table.schema()):
         rows = batch.filter(wanted[start : (start := start + batch.num_rows)])
-        yield rows
+        yield converted(rows, reader.schema, table.schema(), json_ids) if is_retyped else rows
 
 
 def _check_columns(name: Name, old: Schema, new: Schema, version: str, has_topic: bool) -> None:
