@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 
 from pyiceberg.manifest import DataFile, ManifestEntry, ManifestFile
 from pyiceberg.table import TableProperties
@@ -80,10 +80,7 @@ class FileChange:
         is_enabled = properties.flag(self._metadata, properties.MERGE_ENABLED, True)
         return small if is_enabled and len(small) >= least else set()
 
-    def write(
-        self, is_append: bool, is_blind: bool, facts: Mapping[str, str] | None = None
-    ) -> Snapshot:
-        """Writes the manifests, and returns the snapshot. Its summary also has `facts`."""
+    def write(self, is_append: bool, is_blind: bool) -> Snapshot:
         metadata, manifests = self._metadata, []
         spec_of = {
             it: metadata.default_spec_id if is_data(it) else it.spec_id for it in self._added
@@ -106,5 +103,5 @@ class FileChange:
             metadata.next_sequence_number(),
             manifests + self._kept,
             Operation.APPEND if is_append and all(map(is_data, self._added)) else operation,
-            counts.build() | ({_BLIND: "true"} if is_blind else {}) | dict(facts or {}),
+            counts.build() | ({_BLIND: "true"} if is_blind else {}),
         )

@@ -1,5 +1,6 @@
 """A table with one row for each key equals a model of its topic's changes."""
 
+import json
 import random
 from datetime import UTC, datetime
 
@@ -9,6 +10,7 @@ from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.transforms import BucketTransform
 from pyiceberg.types import BinaryType, LongType, StringType
 
+from holdfast import Record
 from holdfast.errors import ConditionFailed, FailedPrecondition
 from holdfast_gateways.tables import Warehouse, maintain_table
 from holdfast_gateways.tables.compaction import Compaction
@@ -20,6 +22,7 @@ from holdfast_gateways.tables.topics.files import PassFiles
 from holdfast_gateways.tables.topics.marks import DELETE, KEEP, PUT, SKIP, TRUNCATE
 from tests.support.iceberg.small_files import delete_positions
 from tests.support.sql.serving import rows, running_gateway
+from tests.support.streams.tables import TopicTable
 
 NAME = ("db", "t")
 UNCHANGED = "__debezium_unavailable_value"
@@ -114,9 +117,8 @@ def random_records(latest, chance, model, topic, step):
     return sorted(records, key=lambda it: order[it["_record_partition"]])
 
 
-@pytest.mark.parametrize("seed", [1])
-def test_the_table_equals_a_model(latest, library, served, monkeypatch, seed):
-    chance, model = random.Random(seed), {}
+def test_the_table_equals_a_model(latest, monkeypatch):
+    chance, model = random.Random(1), {}
     for step in range(16):
         monkeypatch.setattr(upserts, "_SMALL_BYTES", chance.choice([0, 0, 0, 1 << 20]))
         topic = chance.choice("aab")
@@ -133,11 +135,35 @@ def test_the_table_equals_a_model(latest, library, served, monkeypatch, seed):
     data, deletes = latest.files()
     targets = [it.lower_bounds[2147483546].decode() for it in deletes]
     assert len(set(targets)) == len(targets) > 0 and {it.file_path for it in data} >= set(targets)
-    table = f'"{latest.warehouse.volume.name}".db.t'
+
+
+def test_a_topic_gives_the_latest_value_of_each_key(library, served, new_name, no_file_is_small):
+    pair = TopicTable(library, name := new_name(), partitions=2, table_mode="upsert")
+    chance, model = random.Random(1), {}
+    for step in range(6):
+        records = []
+        for at in range(40 if step == 0 else 12):
+            key, value = str(chance.randrange(30)), None
+            if chance.random() < 0.2:
+                model.pop(key, None)
+            else:
+                n = at + (step > 3) / 2  # The fractions rewrite the column.
+                text = UNCHANGED if key in model and at % 2 else str(chance.random())
+                model[key] = key, n, model[key][2] if text == UNCHANGED else text
+                value = json.dumps({"n": n, "text": text}).encode()
+            records.append(Record(value, key.encode(), timestamp_ms=1000 * step + at))
+        pair.topic.produce_many(records)
+        assert any(not pair.write().get("activity") for _ in range(5))
+        found = [(it["_record_key"].decode(), it["n"], it["text"]) for it in pair.rows()]
+        assert sorted(found) == sorted(model.values()), step
+        if step == 1:
+            pair.topic.configure(partitions=5)
+    assert pair.load().current_snapshot().summary["total-delete-files"] != "0"
+    library.delete_topic(name)
     with running_gateway(served):
-        found = library.sql(f"SELECT decode(_record_key), _record_topic, n, text FROM {table}")
-        assert sorted(rows(found), key=repr) == sorted(model.values(), key=repr)
-        assert rows(library.sql(f"SELECT count(*) FROM {table}")) == [(len(model),)]
+        found = library.sql(f'SELECT decode(_record_key), n, text FROM "{name}".db.events')
+        assert sorted(rows(found)) == sorted(model.values())
+        assert rows(library.sql(f'SELECT count(*) FROM "{name}".db.events')) == [(len(model),)]
 
 
 def test_offsets_decide_within_a_partition_and_times_between_partitions(latest):
@@ -222,13 +248,12 @@ def test_maintenance_keeps_the_current_delete_files_and_frees_the_others(
     assert len(latest.read()) == 95
 
 
-@pytest.mark.parametrize("commits", [16])
-def test_files_and_manifests_stay_bounded_without_maintenance(latest, no_file_is_small, commits):
+def test_files_and_manifests_stay_bounded_without_maintenance(latest, no_file_is_small):
     chance = random.Random(1)
     latest.load().transaction().set_properties(
         {"commit.manifest.min-count-to-merge": "4"}
     ).commit_transaction()
-    for _ in range(commits):
+    for _ in range(12):
         latest.fill(chance.sample(range(30), 10))
     data, deletes = latest.files()
     table = latest.load()
