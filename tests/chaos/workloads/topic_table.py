@@ -18,6 +18,7 @@ from tests.chaos.history import Violation
 from tests.chaos.workloads.interface import Workload
 from tests.chaos.workloads.streams import client_settings
 from tests.chaos.world import World
+from tests.support.streams.events import chat, comparable, values_of
 
 _NAME = "events"
 """Of the topic, the volume and the table."""
@@ -80,7 +81,9 @@ class TopicTable(Workload):
         counts = Counter(int(row["_record_key"]) for row in rows)
         found += [("lost", f"record {it} is missing") for it in self._acknowledged.keys() - counts]
         found += [("duplicate", f"record {it} has {n} rows") for it, n in counts.items() if n > 1]
-        found += [("wrong_bytes", f"{row} is wrong") for row in rows if not self._is_right(row)]
+        found += [
+            ("wrong_bytes", f"{row} is wrong") for row in rows if not self._is_right(row, table)
+        ]
         self._cluster.delete_topic(_NAME)
         self._cluster.delete_volume(_NAME, force=True)
         return [Violation(rule, message, _NAME) for rule, message in found[:10]]
@@ -89,17 +92,18 @@ class TopicTable(Workload):
         progress = self._topic.describe().table_progress
         return progress is not None and not progress.lag_records
 
-    def _is_right(self, row: dict[str, Any]) -> bool:
+    def _is_right(self, row: dict[str, Any], table: Any) -> bool:
         number = int(row["_record_key"])
         partition, offset = self._acknowledged.get(number, (row["_record_partition"], None))
-        fields = {name: it for name, it in row.items() if it is not None and name[0] != "_"}
         return (
-            (json.loads(row["_record_value"]) if row["_record_error"] else fields) == _event(number)
+            values_of(table, [row]) == [comparable(_event(number))]
+            and not row["_record_error"]
             and row["_record_partition"] == partition
             and offset in (None, row["_record_offset"])
         )
 
 
 def _event(number: int) -> dict[str, Any]:
-    """New fields keep coming, and every 50th record does not fit."""
-    return {"n": number, f"field_{number // 100}": "text", "list": [1, 2 if number % 50 else "x"]}
+    """New fields keep coming, and the types of earlier ones keep widening."""
+    varying = {f"field_{number // 40}": 1 if number % 40 < 20 else 0.5}
+    return chat(Random(number), number) | varying

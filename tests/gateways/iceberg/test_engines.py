@@ -1,12 +1,15 @@
 """Spark and Daft read and write tables through the catalog, with vended keys only."""
 
+import json
 import os
+import random
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.tables import Warehouse, maintain_table
 from holdfast_gateways.tables.maintainer import MaintenanceLimits
@@ -177,8 +180,25 @@ def test_spark_reads_the_table_of_a_topic(served, url, library, new_name, tmp_pa
     query = f"SELECT {columns} FROM main.db.events ORDER BY _record_offset"
     assert run_spark(served, url, {"main": name}, [query], tmp_path) == [
         "row 1,ada,null,b,info,null,null",
-        'row null,null,null,null,null,null,{"id": "two"}',
+        'row "two",null,null,null,null,null,null',
         "row 3,null,36,null,null,1.5,null",
         "row null,null,null,null,null,null,plain",
     ]
+    library.delete_topic(name)
+
+
+def test_spark_reads_an_upserted_table_whose_column_has_widened(
+    served, url, library, new_name, tmp_path
+):
+    pair, draw = TopicTable(library, name := new_name(), table_mode="upsert"), random.Random(1)
+    first = {key: {"n": 1, "text": draw.randbytes(100).hex()} for key in range(3000)}
+    for changes in (first, {0: None, 1: {"n": 2}}, {2: {"n": 0.5}}, {3: None}):
+        values = {key: it and json.dumps(it) for key, it in changes.items()}
+        pair.topic.produce_many(holdfast.Record(it, str(key)) for key, it in values.items())
+        pair.write()
+    queries = [
+        "SELECT count(*), sum(n) FROM main.db.events",
+        "SELECT count(*) FROM main.db.events.delete_files",
+    ]
+    assert run_spark(served, url, {"main": name}, queries, tmp_path) == ["row 2998,2998.5", "row 1"]
     library.delete_topic(name)

@@ -61,6 +61,20 @@ def span(draw, number):
     }
 
 
+def change(draw, number):
+    """Returns the key and the value of one of Debezium's records, and the row that it leaves."""
+    key, operation = {"id": draw.randrange(60)}, draw.choice("cuuuud-")
+    row = key | {
+        "number": number,
+        "balance": draw.randrange(100) + (number >= 50 and draw.choice([0, 0.25])),
+        "profile": {"tier": draw.choice(["free", 2][: 1 + number // 90]), "name": _text(draw)},
+    }
+    after = row if operation in "cu" else None
+    source = {"version": "3.3.0.Final", "connector": "postgresql", "ts_ms": number}
+    envelope = {"before": None, "after": after, "source": source, "op": operation}
+    return key, None if operation == "-" else envelope, after
+
+
 def comparable(value):
     """Returns a JSON value that equals another only if both are the same, but for null fields."""
     if isinstance(value, dict):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
@@ -17,6 +18,7 @@ from holdfast_gateways.tables.topics.arrays import Column, array_of
 from holdfast_gateways.tables.topics.columns import arrow_type
 from holdfast_gateways.tables.topics.layout import children
 from holdfast_gateways.tables.topics.rows import described, split
+from holdfast_gateways.tables.topics.shapes import BIG_INTEGER
 
 _PARSED_BYTES_MAX = 128 << 20
 _Fields = Sequence[t.NestedField]
@@ -76,7 +78,13 @@ def _array(
         return pa.Array.from_buffers(
             kind, len(values), values.buffers()[:2], -1, values.offset, parts
         )
-    return _parsed([_text(it, old, json_ids) for it in values.to_pylist()], new, json_ids)
+    if before == t.LongType() and after in (t.DoubleType(), BIG_INTEGER):
+        with suppress(pa.ArrowInvalid):  # The parser names the value that does not fit.
+            return values.cast(kind)
+    texts = [_text(it, old, json_ids) for it in values.to_pylist()]
+    if new.field_id in json_ids:
+        return pa.array(texts, kind, mask=values.is_null().to_numpy(zero_copy_only=False))
+    return _parsed(texts, new, json_ids)
 
 
 def _parsed(texts: list[str], field: t.NestedField, json_ids: Collection[int]) -> pa.Array:
@@ -96,17 +104,15 @@ def _parsed(texts: list[str], field: t.NestedField, json_ids: Collection[int]) -
 
 def _text(value: Any, field: t.NestedField, json_ids: Collection[int]) -> str:
     """Returns a value as JSON text. A struct's null fields are left out, as most were absent."""
+    if not isinstance(value, list | dict):
+        return str(value) if value and field.field_id in json_ids else _scalar_text(value)
     kind = field.field_type
-    if value is None:
-        return "null"
     if isinstance(kind, t.ListType):
         return f"[{','.join(_text(it, kind.element_field, json_ids) for it in value)}]"
     if isinstance(kind, t.StructType):
         items = [(it.name, value[it.name], it) for it in kind.fields if value[it.name] is not None]
-    elif isinstance(kind, t.MapType):
-        items = [(str(key), it, kind.value_field) for key, it in value]
     else:
-        return str(value) if field.field_id in json_ids else _scalar_text(value)
+        items = [(str(key), it, children(kind)[1]) for key, it in value]
     pairs = (f"{_scalar_text(key)}:{_text(it, inner, json_ids)}" for key, it, inner in items)
     return f"{{{','.join(pairs)}}}"
 
@@ -115,6 +121,8 @@ _encode = json.JSONEncoder(ensure_ascii=False, default=str).encode
 
 
 def _scalar_text(value: object) -> str:
+    if value is None or type(value) is int:
+        return "null" if value is None else str(value)
     if isinstance(value, Decimal):
         return f"{value:f}"
     return _encode(rf"\x{value.hex()}" if isinstance(value, bytes) else value)

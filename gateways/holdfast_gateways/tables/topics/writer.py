@@ -43,7 +43,8 @@ from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_kvstore.streams.settings import table_path
 
 _ROWS_BYTES_MAX = 128 << 20
-_ROWS_MIN, _ROWS_MAX = 16, 1 << 22
+_ROWS_MIN, _ROWS_MAX = 16, 1 << 19
+"""The bounds on the records of a pass. Python decodes some formats, and a pass has a deadline."""
 _CELL_BYTES = 8
 
 
