@@ -79,3 +79,16 @@ def test_a_divided_scan_warns_once_of_files_that_it_prunes(orders, sql, served):
     with running_gateway(served), pytest.warns(IncompleteResultWarning, match="in 2 ") as caught:
         found = sql("SELECT price FROM t WHERE price > 15", stats=(stats := SqlStats()))
     assert (sorted(found), stats.endpoints, len(caught)) == ([(20,), (30,)], 2, 1)
+
+
+def test_a_bound_on_a_partition_keeps_the_rows_that_lack_its_value(sql):
+    sql(
+        "CREATE TABLE t (n INT, at TIMESTAMPTZ, _record_error TEXT, _record_misfits TEXT[]) "
+        "PARTITIONED BY (day(at)) TBLPROPERTIES ('holdfast.topic.orders.offsets' = '{}')"
+    )
+    sql(
+        "INSERT INTO t VALUES (1, '2026-01-01', NULL, NULL), (2, NULL, 'no time', ['at']), "
+        "(NULL, '2026-01-05', 'a fraction', ['n'])"
+    )
+    with pytest.warns(IncompleteResultWarning, match="of 'at' in 1 error row"):
+        assert sql("SELECT sum(n) FROM t WHERE at < '2026-01-02'") == [(1,)]

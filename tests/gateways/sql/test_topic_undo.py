@@ -110,6 +110,8 @@ def test_rows_return_in_the_types_that_columns_have_now(make, run, undoable):
     send(pair, 2, usage={"cost": 0.5})
     run("DELETE FROM events WHERE n = 2")
     run("ALTER TABLE events ALTER n TYPE JSON")
+    with pytest.raises(InvalidArgument, match="cannot change from string to JSON"):
+        run("ALTER TABLE events ALTER _record_error TYPE JSON")
     run(undo)
     found = run("SELECT n, typeof(n), usage.cost FROM events ORDER BY n")
     assert found == [("0", "JSON", 1.0), ("1", "JSON", 1.0), ("2", "JSON", 0.5)]

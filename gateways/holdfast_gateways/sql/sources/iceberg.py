@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from itertools import starmap
+from itertools import chain, starmap
 from typing import Any
 
 import numpy as np
@@ -135,15 +135,21 @@ class TableReader:
 
     def _error_rows(self, scan: Scan) -> str:
         error_id = self.schema.find_field(marks.ERROR).field_id
-        tasks = [
-            it
-            for it in self.tasks(scan.bounds, keeps_nulls=True)
-            if (it.file.null_value_counts or {}).get(error_id) != it.file.record_count
-        ]
+        # `plan_files` would raise as it compares a null partition value with the filter.
+        entries = self._planner(scan.bounds, keeps_nulls=True).plan_manifest_entries(
+            self._manifests
+        )
+        files = {
+            file
+            for file in (it.data_file for it in chain.from_iterable(entries))
+            if file.content == DataFileContent.DATA
+            and (file.null_value_counts or {}).get(error_id) != file.record_count
+        }
+        tasks = [it for it in self.tasks(()) if it.file in files] if files else []
         return self.rows(tasks, scan) if tasks else ""
 
-    def tasks(self, bounds: Sequence[Bound], keeps_nulls: bool = False) -> list[FileScanTask]:
-        """Returns the files that may have rows within the bounds, or with nulls if asked."""
+    def _planner(self, bounds: Sequence[Bound], keeps_nulls: bool = False) -> Planner:
+        """Returns a planner of the files that may have rows within the bounds, or null there."""
         scan, current = self._scan, self._scan.table_metadata.schema()
         # Prune only if the scan uses the current schema. pyiceberg resolves a filter's names in
         # that schema, and a name may have meant another column in an older one.
@@ -156,9 +162,11 @@ class TableReader:
                     strict_projection(current, spec)(predicate)
                 if "." not in column:  # Iceberg would take it for a nested field.
                     scan = scan.filter(predicate | _IS_NULL(column) if keeps_nulls else predicate)
-        manifests = self._manifests
-        self._refuse_equality_deletes(manifests)
-        tasks = list(Planner(scan.table_metadata, scan.io, scan.row_filter).plan_files(manifests))
+        return Planner(scan.table_metadata, scan.io, scan.row_filter)
+
+    def tasks(self, bounds: Sequence[Bound]) -> list[FileScanTask]:
+        self._refuse_equality_deletes(self._manifests)
+        tasks = list(self._planner(bounds).plan_files(self._manifests))
         if self._share is None:
             return tasks
         wanted = {location for location, _ in self._share.files}

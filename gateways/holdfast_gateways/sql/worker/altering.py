@@ -93,7 +93,8 @@ def _change(
                 raise InvalidArgument("ALTER COLUMN takes JSON only as the whole type of a field")
             was_json = field.field_id in marks.field_ids(metadata, marks.JSON_FIELDS)
             is_wider = was_json == is_json and _is_wider(old, new)
-            if marks.topics_of(metadata) and (old == new or not is_wider):
+            is_from_value = marks.topics_of(metadata) and not path.startswith(marks.PREFIX)
+            if is_from_value and (old == new or not is_wider):
                 return field.field_id
             if not is_wider:
                 raise InvalidArgument(
