@@ -4,6 +4,7 @@ import pytest
 
 from holdfast import IncompleteResultWarning, SqlStats
 from tests.support.client.command_runner import runner
+from tests.support.gateways.console_user import User
 from tests.support.sql.serving import running_gateway
 
 
@@ -72,6 +73,13 @@ def test_the_command_prints_the_warning(orders, served, volume, tmp_path):
     done = run("sql", "--volume", volume.name, "SELECT sum(price) AS total FROM t")
     assert done.stdout.split() == ["total", "30"]
     assert done.stderr.count("warning: the statement misses the value of 'price'") == 1
+
+
+def test_the_console_gets_the_warning(orders, served, volume):
+    statement = "SELECT sum(price) FROM t"
+    reply = User(served, served.key)("POST query", statement=statement, volume=volume.name)
+    assert reply["rows"] == [["30"]]
+    assert ["'price' in 2 error rows" in it for it in reply["warnings"]] == [True]
 
 
 def test_a_divided_scan_warns_once_of_files_that_it_prunes(orders, sql, served):
