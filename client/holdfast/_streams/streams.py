@@ -114,27 +114,8 @@ class Streams:
             force: Whether to create it even if the cluster has too few hosts for the redundancy.
             audit: What the audit log records: "off", "writes" or "all"; by default the tenant's.
         """
-        settings = {
-            "partitions": partitions,
-            "retention_ms": retention_ms,
-            "retention_bytes": retention_bytes,
-            "max_batch_bytes": max_batch_bytes,
-            "cleanup_policy": cleanup_policy,
-            "delete_retention_ms": delete_retention_ms,
-            "min_compaction_lag_ms": min_compaction_lag_ms,
-            "max_compaction_lag_ms": max_compaction_lag_ms,
-            "min_cleanable_dirty_ratio": min_cleanable_dirty_ratio,
-            "timestamp_type": timestamp_type,
-            "timestamp_before_max_ms": timestamp_before_max_ms,
-            "timestamp_after_max_ms": timestamp_after_max_ms,
-            "offsets_retention_ms": offsets_retention_ms,
-            "table": table,
-            "table_interval_ms": table_interval_ms,
-            "table_hold_ms": table_hold_ms,
-            "function_hold_ms": function_hold_ms,
-            "table_mode": table_mode,
-            "table_schema_registry": table_schema_registry,
-        }
+        arguments = locals()
+        settings = {it: arguments[it] for it in _SETTING_NAMES}
         request = _request(name, properties, settings, audit)
         request.exist_ok = bool(exist_ok)
         set_redundancy(request, redundancy, force)
