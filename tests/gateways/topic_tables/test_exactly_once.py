@@ -1,13 +1,16 @@
 """Passes that overlap, fail or meet other writers store each record once."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pyarrow as pa
 import pytest
 
+from holdfast import Record
 from holdfast.errors import FailedPrecondition, OutcomeUnknown
 from holdfast_gateways.tables import Warehouse, maintain_table
+from tests.support.streams.tables import TopicTable
 
 
 def numbers(pair):
@@ -90,3 +93,23 @@ def test_a_table_cannot_name_code_for_the_gateway_to_load(pair):
     pair.declare(pa.schema([("n", pa.int64())]), properties=wanted)
     pair.produce({"n": 1})
     assert pair.write()["rows"] == 1
+
+
+def test_an_upserted_table_gets_no_delete_before_an_earlier_record(library, new_name):
+    """The keys have moved to another partition, and are deleted there. Passes are small."""
+    pair = TopicTable(library, new_name(), partitions=2, table_mode="upsert")
+    value = json.dumps({"text": "x" * 500})
+    sent = [Record(value, str(it), timestamp_ms=1000 + it, partition=0) for it in range(200)]
+    sent += [Record(None, str(it), timestamp_ms=2000, partition=1) for it in range(1, 200)]
+    pair.topic.produce_many(sent)
+    assert len(list(iter(lambda: pair.write(memory_bytes=2 << 20)["rows"], 0))) > 1
+    assert [it["_record_key"] for it in pair.rows()] == [b"0"]
+    library.delete_topic(pair.topic.name)
+
+
+def test_an_upserted_table_waits_for_the_registry_of_its_keys(library, new_name):
+    pair = TopicTable(library, new_name(), table_mode="upsert")
+    pair.topic.produce(b"\0\0\0\0\2\2", key=b"\0\0\0\0\1\2")
+    with pytest.raises(FailedPrecondition, match="table_schema_registry"):
+        pair.write()
+    library.delete_topic(pair.topic.name)

@@ -1,5 +1,7 @@
 """Error rows are counted, and are parsed again after the table has been corrected."""
 
+import json
+
 import pyarrow as pa
 from pyiceberg import types as t
 
@@ -7,6 +9,7 @@ from holdfast_gateways.tables import maintain_table
 from holdfast_gateways.tables.topics import reparsing
 from holdfast_gateways.tables.topics.columns import RECORD_SCHEMA
 from holdfast_gateways.tables.topics.retyping import change_type
+from tests.support.streams.tables import TopicTable
 
 
 def test_the_count_follows_appends_compaction_and_deletes(pair):
@@ -65,3 +68,21 @@ def test_error_rows_of_release_0_4_widen_columns_and_keep_what_users_have_set(pa
         {"price": 4.5, "item": "tea", "label": "checked"},
         {"price": 19.25},
     ]
+
+
+def test_an_upserted_table_keeps_one_row_for_each_key(library, new_name):
+    pair = TopicTable(library, new_name(), table_mode="upsert")
+    table = pair.declare(pa.schema({"n": pa.int64()}))
+    for key, value in (("a", 0.5), ("b", 1.5), ("b", 2), (None, 3)):
+        pair.topic.produce(json.dumps({"n": value}), key=key)
+        outcome = pair.write()
+    assert outcome["error_rows"] == 2
+    field_id = table.schema().find_field("n").field_id
+    change_type(pair.warehouse, ("db", "events"), field_id, t.DoubleType(), is_json=False)
+    assert "no key" in pair.reparse()["error_example"]
+    assert [(it["_record_key"], it["n"]) for it in pair.rows()] == [
+        (b"a", 0.5),
+        (b"b", 2),
+        (None, None),
+    ]
+    library.delete_topic(pair.topic.name)

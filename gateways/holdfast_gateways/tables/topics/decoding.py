@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyiceberg import types as t
 
-from holdfast.errors import HoldfastError
+from holdfast.errors import FailedPrecondition, HoldfastError
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.changes import (
     MAY_BE_CHANGE,
@@ -25,6 +25,7 @@ from holdfast_gateways.tables.topics.registry import Registry
 from holdfast_gateways.tables.topics.schemas import AvroReader, from_connect, type_of
 
 _NO_REGISTRY = "the value has a schema id: set the topic's table_schema_registry"
+_NO_REGISTRY_FOR_KEYS = "its keys and values have schema ids: set its table_schema_registry"
 _NO_KEY = "the record has no key, which an upserted table needs"
 
 
@@ -50,6 +51,10 @@ def decoded(records: pa.Table, registry: Registry | None, as_changes: bool) -> D
     frames = {
         at: (it[:5], it[5:]) for at, it in zeros.items() if registry or (it[5:] and any(it[:5]))
     }
+    if as_changes and frames and not registry:
+        keys = records[marks.KEY].take(list(frames))
+        if pc.any(pc.starts_with(keys, "\0\0")).as_py():
+            raise FailedPrecondition(_NO_REGISTRY_FOR_KEYS)
     if not frames and not as_changes:
         return Decoded(records, values, [], None)
     decoder, plain = _Decoder(registry, as_changes), {}

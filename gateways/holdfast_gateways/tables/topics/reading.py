@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
+import numpy as np
 import pyarrow as pa
 
 from holdfast import Cluster, TopicInfo
@@ -41,20 +42,55 @@ def read_records(
 ) -> Read:
     """Reads from the offsets `starts` until a limit or the end of the topic is reached."""
     offsets = [max(starts[it.partition], it.start_offset) for it in topic.ranges]
-    gathered = RecordColumns(bytes_max, EXPANDED_BYTES_MAX, rows_max, keeps_bad_batches=True)
-    problem = _gather(cluster, topic, offsets, gathered)
-    return Read(records_of(topic.name, gathered.finish()), offsets, problem)
+    ends = {it.partition: it.end_offset for it in RANDOM.sample(topic.ranges, topic.partitions)}
+    ends = {partition: end for partition, end in ends.items() if offsets[partition] < end}
+    is_ordered = topic.table_mode == "upsert" and len(ends) > 1
+    groups = [dict([it]) for it in ends.items()] if is_ordered else [dict(ends)]
+    parts, problem, count = [], None, len(groups)
+    for group in groups:
+        limits = bytes_max // count, EXPANDED_BYTES_MAX, rows_max // count
+        gathered = RecordColumns(*limits, keeps_bad_batches=True)
+        problem = _gather(cluster, topic, group, offsets, gathered, count) or problem
+        parts.append(records_of(topic.name, gathered.finish()))
+    read = Read(pa.concat_tables(parts), offsets, problem)
+    return _in_time_order(read, parts, ends) if is_ordered else read
+
+
+def _in_time_order(read: Read, parts: list[pa.Table], ends: dict[int, int]) -> Read:
+    """Merges the records of partitions by time, and leaves out those that an unread one precedes.
+
+    A key moves when partitions are added, and a truncation is in only one of them. An upserted
+    table does not remember deletes, so it must not get one before an earlier record.
+    """
+    times = [
+        np.maximum.accumulate(it[marks.TIMESTAMP].cast(pa.int64()).fill_null(0).to_numpy())
+        for it in parts
+    ]
+    pairs = zip(ends.items(), times, strict=True)
+    unfinished = [
+        it.max(initial=-1) for (partition, end), it in pairs if read.offsets[partition] < end
+    ]
+    merged = np.concatenate(times)
+    count = int((merged <= min(unfinished, default=np.inf)).sum())
+    read = read._replace(records=read.records.take(np.argsort(merged, kind="stable")))
+    return Read(read.records[:count], read.offsets_after(count), read.problem)
 
 
 def _gather(
-    cluster: Cluster, topic: TopicInfo, offsets: list[int], gathered: RecordColumns
+    cluster: Cluster,
+    topic: TopicInfo,
+    ends: dict[int, int],
+    offsets: list[int],
+    gathered: RecordColumns,
+    shares: int,
 ) -> HoldfastError | None:
-    """Gathers records and advances `offsets`. Returns the error of a partition that it skipped."""
-    order = RANDOM.sample(topic.ranges, len(topic.ranges))
-    ends, problem = {it.partition: it.end_offset for it in order}, None
-    end_s = time.monotonic() + WORK_S
+    """Gathers records and advances `offsets`. Returns the error of a partition that it skipped.
+
+    `ends` has the partitions to read. They get one of `shares` equal parts of a pass's time.
+    """
+    problem, end_s = None, time.monotonic() + WORK_S / shares
     while time.monotonic() < end_s and (behind := [it for it in ends if offsets[it] < ends[it]]):
-        wanted = [(topic.name, it, offsets[it], _FETCH_BYTES) for it in behind]
+        wanted = [(topic.name, it, offsets[it], _FETCH_BYTES // shares) for it in behind]
         for partition, fetched in zip(behind, cluster.streams.fetch(wanted), strict=True):
             if isinstance(fetched, HoldfastError):
                 del ends[partition]

@@ -76,8 +76,7 @@ class Reparse:
         batches = live_rows(self._state, task, self._stored.columns)
         for held in grouped(batches, BUFFER_BYTES, lambda it: it.nbytes):
             old = pa.concat_batches(held)
-            positions = self._positions(old)
-            changes = decoded(_as_records(old.take(positions)), self._registry, self._is_upserted)
+            positions, changes = self._decoded(old)
             new = self._settled_rows(changes)
             if self._stored.replaced_in(self._layout):
                 return
@@ -85,13 +84,19 @@ class Reparse:
             if rows := _merged(pa.table(old), positions, new, changes.actions):
                 yield rows
 
-    def _positions(self, rows: pa.RecordBatch) -> pa.Array:
-        """Returns the numbers of the rows to parse."""
+    def _decoded(self, rows: pa.RecordBatch) -> tuple[pa.Array, Decoded]:
+        """Returns the numbers of the rows to parse, and their records."""
         is_final = pc.match_substring_regex(rows[marks.ERROR], _FINAL).fill_null(False)
         is_own = pc.equal(rows[marks.TOPIC], self._target.topic).fill_null(False)
-        return pc.indices_nonzero(
-            pc.and_not(pc.and_(is_own, rows[marks.VALUE].is_valid()), is_final)
-        )
+        is_wanted = pc.and_not(pc.and_(is_own, rows[marks.VALUE].is_valid()), is_final)
+        if self._is_upserted:
+            # A key that could not be read when it came may have missed later records and deletes.
+            keys = decoded(_as_records(rows), self._registry, True).records[marks.KEY]
+            is_same = pc.equal(keys.combine_chunks(), rows[marks.KEY])
+            is_wanted = pc.and_(is_wanted, is_same.fill_null(True))
+        positions = pc.indices_nonzero(is_wanted)
+        records = _as_records(rows.take(positions))
+        return positions, decoded(records, self._registry, self._is_upserted)
 
     def _settled_rows(self, changes: Decoded) -> pa.Table:
         """Returns the rows of all records, in one layout."""
@@ -119,7 +124,7 @@ def _merged(
 ) -> pa.Table:
     """Puts new rows in the place of old ones, whose values stay unless they were incomplete.
 
-    A user may have set those values, and the key of an upserted row must not change.
+    A user may have set those values.
     """
     at, before = positions.to_numpy(), old.take(positions)
     has_misfits = marks.MISFITS in old.column_names
@@ -129,7 +134,7 @@ def _merged(
     columns = []
     for name in old.column_names:
         is_new = before[name].is_null().to_numpy() | np.array([name in it for it in misfits], bool)
-        is_new |= name in OWN_COLUMNS and name != marks.KEY
+        is_new |= name in OWN_COLUMNS
         taken = np.arange(len(old))
         taken[at[is_new]] = len(old) + np.flatnonzero(is_new)
         columns.append(pa.chunked_array([*old[name].chunks, *new[name].chunks]).take(taken))
