@@ -4,9 +4,9 @@ use holdfast_records::{self as records, Column, Kind, Shape, ValueColumns};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyMemoryView, PyTuple};
 
-use crate::buffers::bytes_of;
+use crate::buffers::{OwnedBytes, bytes_of};
 use crate::records::raised;
 
 /// The most input bytes for one set of columns. The output must fit 32-bit column offsets, even if
@@ -125,8 +125,8 @@ fn exported(py: Python<'_>, columns: Vec<Column>) -> PyResult<Vec<Bound<'_, PyTu
             .iter()
             .flat_map(|it| it.to_le_bytes())
             .collect();
-        let [valid, offsets, values] =
-            [valid, offsets, column.values].map(|it| PyBytes::new(py, &it));
+        let [valid, offsets] = [valid, offsets].map(|it| PyBytes::new(py, &it));
+        let values = PyMemoryView::from(Bound::new(py, OwnedBytes(column.values))?.as_any())?;
         let children = exported(py, column.children)?;
         (
             column.name,

@@ -974,7 +974,7 @@ def place_batches(
 ) -> list[tuple[int, int]]:
     """Sets offsets and times in `data`. Returns each batch's end position and end offset."""
 
-_Column: TypeAlias = tuple[str, str, bytes, bytes, bytes, list[_Column]]
+_Column: TypeAlias = tuple[str, str, bytes, bytes, memoryview, list[_Column]]
 _Shape: TypeAlias = tuple[list[str], dict[str, _Shape], _Shape | None, int]
 
 def split_json(

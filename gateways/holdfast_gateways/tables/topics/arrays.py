@@ -15,7 +15,7 @@ class Column(NamedTuple):
     kind: str
     valid: bytes
     offsets: bytes
-    values: bytes
+    values: memoryview
     children: list[Any]
 
 
@@ -53,5 +53,5 @@ def _field(column: Column, field: pa.Field) -> pa.Array:
     return array_of(column, field.type)
 
 
-def _bits(flags: bytes) -> pa.Buffer:
+def _bits(flags: bytes | memoryview) -> pa.Buffer:
     return pa.py_buffer(np.packbits(np.frombuffer(flags, np.uint8), bitorder="little"))

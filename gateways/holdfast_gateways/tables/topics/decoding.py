@@ -47,7 +47,10 @@ def decoded(records: pa.Table, registry: Registry | None, as_changes: bool) -> D
     values, errors = _array(records[marks.VALUE]), _array(records[marks.ERROR])
     if errors.null_count < len(errors):
         values = pc.if_else(errors.is_null(), values, None)
-    zeros = _selected(values, pc.starts_with(values, "\0" if registry else "\0\0"))
+    # JSON has no zero byte, and it is faster to search all the bytes than to visit each value.
+    is_text = np.frombuffer(values.buffers()[2], np.uint8).all()
+    start = "\0" if registry else "\0\0"
+    zeros = {} if is_text else _selected(values, pc.starts_with(values, start))
     frames = {
         at: (it[:5], it[5:]) for at, it in zeros.items() if registry or (it[5:] and any(it[:5]))
     }

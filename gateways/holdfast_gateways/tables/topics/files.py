@@ -29,6 +29,9 @@ from holdfast_gateways.tables.warehouse import without_code
 BUFFER_BYTES = 64 << 20
 """The most rows that a rewrite holds before it writes them, by their size in memory."""
 _BATCH_ROWS = 8192
+_DEFAULTS = {"write.parquet.dict-size-bytes": str(64 << 10)}
+"""Events have many columns of unique values, such as ids. Their dictionaries would cost a third of
+the time to write a file, and make it larger."""
 _PARTITIONS_MAX = 256
 """The most table partitions that one pass writes. Each takes its own file, and other tables wait
 until the pass ends."""
@@ -66,7 +69,10 @@ class PassFiles(VolumeFileIO):
         try:
             if _count_partitions(metadata, rows) > _PARTITIONS_MAX:
                 raise UnwritableError("they are in too many partitions")
-            return write_data_files(without_code(metadata), self, rows)
+            settings = _DEFAULTS | without_code(metadata).properties
+            return write_data_files(
+                metadata.model_copy(update={"properties": settings}), self, rows
+            )
         except (InvalidArgument, ValueError, OverflowError) as error:
             raise UnwritableError(str(error)) from None
 

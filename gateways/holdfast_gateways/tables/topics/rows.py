@@ -99,7 +99,8 @@ def rows_of(layout: Layout, decoded: Decoded, bytes_max: int) -> tuple[Layout, p
     arrays = {it.name: array_of(found[it.name], it.type) for it in arrow if it.name in found}
     errors = pc.coalesce(records[marks.ERROR], array_of(parsed.errors, pa.large_string()))
     is_split = pc.and_(pa.array(np.frombuffer(parsed.fields.valid, np.bool_)), errors.is_null())
-    arrays |= {marks.ERROR: errors, marks.VALUE: pc.if_else(is_split, None, records[marks.VALUE])}
+    kept = pa.array(np.arange(len(records)), mask=is_split.to_numpy())
+    arrays |= {marks.ERROR: errors, marks.VALUE: records[marks.VALUE].take(kept)}
     columns = [arrays[it] if it in arrays else records[it] for it in arrow.names]
     return layout, pa.Table.from_arrays(columns, schema=arrow)
 

@@ -149,6 +149,11 @@ impl Column {
     pub(super) fn push_or_null(&mut self, value: Option<&[u8]>) {
         match value {
             Some(value) => self.push(value),
+            // This is the common case of `resize`, and much faster.
+            None if self.kind.has_offsets() => {
+                self.valid.push(false);
+                self.offsets.push(self.offsets[self.offsets.len() - 1]);
+            }
             None => self.resize(self.len() + 1),
         }
     }

@@ -70,15 +70,16 @@ impl<'a> Reader<'a> {
         self.json.peek()?;
         let others = self.fields(fields)?;
         self.json.finish()?;
-        fields.push(&[]);
-        let mut seen = HashSet::new();
-        for (name, text) in others.iter().rev().filter(|it| seen.insert(&it.0)) {
-            extra.children[0].push(name.as_bytes());
-            extra.children[1].push(text.as_bytes());
-        }
         if !others.is_empty() {
+            extra.resize(fields.len());
+            let mut seen = HashSet::new();
+            for (name, text) in others.iter().rev().filter(|it| seen.insert(&it.0)) {
+                extra.children[0].push(name.as_bytes());
+                extra.children[1].push(text.as_bytes());
+            }
             extra.push(&[]);
         }
+        fields.push(&[]);
         Ok(())
     }
 
@@ -98,7 +99,10 @@ impl<'a> Reader<'a> {
     /// Returns the text of the next value, and moves past it.
     fn skip(&mut self) -> Result<&'a str, Stop> {
         let (peek, start) = (self.json.peek()?, self.json.current_index());
-        self.json.known_skip(peek)?;
+        match peek.is_num() {
+            true => _ = self.json.known_number_bytes(peek)?,
+            false => self.json.known_skip(peek)?,
+        }
         Ok(&self.text[start..self.json.current_index()])
     }
 

@@ -15,6 +15,8 @@ const REASONS_MAX: usize = 4;
 const NOT_UNICODE: &str = "the value has text that is not valid Unicode, which became U+FFFD";
 
 /// Collects JSON objects into columns. Any other value gets a row of nulls.
+///
+/// Only `fields` gets each row at once. The other columns are mostly null, and are filled up later.
 pub struct ValueColumns {
     fields: Column,
     /// A map of the top-level fields that have no column.
@@ -45,7 +47,7 @@ impl ValueColumns {
     /// Adds a row, unless the columns are full. Returns whether it did.
     pub fn add(&mut self, text: &[u8]) -> bool {
         let (rows, text) = (
-            self.error.len(),
+            self.fields.len(),
             text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text),
         );
         let mut result = match text.trim_ascii_start().starts_with(b"{") {
@@ -56,41 +58,39 @@ impl ValueColumns {
             && let repaired = with_valid_unicode(text)
             && repaired.as_bytes() != text
         {
-            self.columns().for_each(|it| it.resize(rows));
+            self.resize(rows);
             result = self.add_object(repaired.as_bytes(), Some(NOT_UNICODE));
         }
         if let Err(stop) = &result {
-            self.columns().for_each(|it| it.resize(rows));
+            self.resize(rows);
             self.error.push(stop.to_string().as_bytes());
         }
         if self.fields.len() == rows {
             self.room = self.room.saturating_sub(CELL_BYTES * self.fields.count());
+            self.fields.push_or_null(None);
         }
         let fits = rows == 0 || (self.room > 0 && !matches!(result, Err(Stop::Full)));
-        let rows = rows + usize::from(fits);
-        self.columns()
-            .filter(|it| it.len() != rows)
-            .for_each(|it| it.resize(rows));
+        if !fits {
+            self.resize(rows);
+        }
         fits
     }
 
     /// Returns the struct of the fields, the extra fields, the errors and the misfits, and also the
     /// shapes of what did not fit. The shape with the id 0 has the new top-level fields.
-    pub fn finish(self) -> (Vec<Column>, HashMap<i32, Shape>) {
+    pub fn finish(mut self) -> (Vec<Column>, HashMap<i32, Shape>) {
+        self.resize(self.fields.len());
         (
             vec![self.fields, self.extra, self.error, self.misfits],
             self.shapes,
         )
     }
 
-    fn columns(&mut self) -> impl Iterator<Item = &mut Column> {
-        [
-            &mut self.fields,
-            &mut self.extra,
-            &mut self.error,
-            &mut self.misfits,
-        ]
-        .into_iter()
+    fn resize(&mut self, rows: usize) {
+        self.fields.resize(rows);
+        self.extra.resize(rows);
+        self.error.resize(rows);
+        self.misfits.resize(rows);
     }
 
     /// After an error, the columns hold a partial row.
@@ -115,6 +115,8 @@ impl ValueColumns {
                 .chain(reasons)
                 .take(REASONS_MAX)
                 .collect();
+            self.error.resize(self.fields.len() - 1);
+            self.misfits.resize(self.fields.len() - 1);
             self.error.push(reasons.join("; ").as_bytes());
             for (name, _) in &reader.misfits {
                 self.misfits.children[0].push(name.as_bytes());
