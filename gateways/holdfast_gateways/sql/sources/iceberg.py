@@ -1,7 +1,7 @@
 """An Iceberg table as a source.
 
 Manifests prune its files. DuckDB reads those whose columns only need to be renamed, widened or
-filled with nulls. pyiceberg reads the others, such as those with position deletes.
+filled with nulls. pyiceberg reads the others, such as those with renamed nested fields.
 """
 
 from __future__ import annotations
@@ -190,18 +190,38 @@ class TableReader:
         """Returns a SELECT of the files' live rows, optionally followed by their `POSITION`."""
         scope, opened = self._scope, self._scope.in_threads(self._open, tasks)
         schema = pa.schema([*self.arrow, *POSITION]) if has_positions else self.arrow
-        groups: dict[Names | None, list[int]] = defaultdict(list)
+        groups: dict[tuple[Names | None, bool], list[int]] = defaultdict(list)
         for number, (_, names) in enumerate(opened):
-            groups[names].append(number)
+            has_deletes = bool(tasks[number].delete_files)
+            # DuckDB's row numbers count the deleted rows too, and a `POSITION` must not.
+            groups[None if has_deletes and has_positions else names, has_deletes].append(number)
 
-        def select(names: Names | None, numbers: list[int]) -> str:
+        def select(group: tuple[Names | None, bool], numbers: list[int]) -> str:
+            names, has_deletes = group
             if names is None:
                 return streamed(scope, schema, scan, partial(self._numbered, tasks, numbers))
             stored = pa.schema(zip(names, self.arrow.types, strict=True))
-            added = [by_file([*map(str, numbers)], pa.int64()), ROW_INDEX] if has_positions else []
-            return parquet_scan(scope, [opened[it][0] for it in numbers], stored, added)
+            position = [by_file([*map(str, numbers)], pa.int64()), ROW_INDEX]
+            added = position if has_positions or has_deletes else []
+            rows = parquet_scan(scope, [opened[it][0] for it in numbers], stored, added)
+            if not has_deletes:
+                return rows
+            columns = ", ".join(f"c{at}" for at in range(len(names)))
+            deleted = streamed(scope, POSITION, Scan(), lambda _: self._deleted(tasks, numbers))
+            return (
+                f"SELECT {columns} FROM ({rows}) AS stored ({columns}, f, r) "
+                f"ANTI JOIN ({deleted}) AS deleted (f, r) USING (f, r)"
+            )
 
         return " UNION ALL ".join(starmap(select, groups.items())) or no_rows(schema)
+
+    def _deleted(self, tasks: list[FileScanTask], numbers: list[int]) -> Iterator[pa.RecordBatch]:
+        """Yields the number of the file and of the row for each position delete."""
+        for number in numbers:
+            self._scope.count(sum(it.file_size_in_bytes for it in tasks[number].delete_files))
+            for rows in deleted_positions(self._scan.io, tasks[number]):
+                columns = [pa.repeat(number, len(rows)), rows]
+                yield from pa.table(columns, schema=POSITION).to_batches(BATCH_ROWS)
 
     def _numbered(
         self, tasks: list[FileScanTask], numbers: list[int], names: Sequence[str]
@@ -219,7 +239,7 @@ class TableReader:
         io = self._scan.io
         assert isinstance(io, VolumeFileIO)
         file = OpenFile(self._scope, io.volume, io.path_of(task.file.file_path))
-        if task.delete_files or task.file.file_format != FileFormat.PARQUET:
+        if task.file.file_format != FileFormat.PARQUET:
             return file, None
         stored = {id_of(it): it for it in footer_of(file).schema}
         if len({it.name.lower() for it in stored.values()}) < len(stored):
