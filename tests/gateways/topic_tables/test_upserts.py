@@ -265,3 +265,12 @@ def test_format_version_1_is_refused(library, new_name):
     latest = Latest(library.volume(new_name(), create=True), **{"format-version": "1"})
     with pytest.raises(FailedPrecondition, match="format version 2"):
         latest.fill([1])
+
+
+def test_an_unchanged_array_keeps_its_value(library, new_name):
+    pair = TopicTable(library, new_name(), table_mode="upsert")
+    for n, tags in enumerate((["a", "b"], ["__debezium_unavailable_value"])):
+        pair.topic.produce(json.dumps({"n": n, "tags": tags, "other": [[1], []][:n]}), key="k")
+        pair.write()
+    assert pair.fields() == [{"n": 1, "tags": ["a", "b"], "other": [[1]]}]
+    library.delete_topic(pair.topic.name)

@@ -109,8 +109,10 @@ def _text(value: Any, field: t.NestedField, json_ids: Collection[int]) -> str:
     kind = field.field_type
     if isinstance(kind, t.ListType):
         return f"[{','.join(_text(it, kind.element_field, json_ids) for it in value)}]"
-    if isinstance(kind, t.StructType):
-        items = [(it.name, value[it.name], it) for it in kind.fields if value[it.name] is not None]
+    if isinstance(value, dict):
+        items = [
+            (it.name, value[it.name], it) for it in children(kind) if value[it.name] is not None
+        ]
     else:
         items = [(str(key), it, children(kind)[1]) for key, it in value]
     pairs = (f"{_scalar_text(key)}:{_text(it, inner, json_ids)}" for key, it, inner in items)

@@ -62,12 +62,8 @@ class _Upsert:
         truncations = np.flatnonzero(actions == marks.TRUNCATE)
         self._truncations = {partitions[at]: (at, times[at]) for at in truncations}
         """The index and the time of the last truncation in each partition."""
-        texts = [it.name for it in rows.schema if it.type in _TEXTS]
-        self._carried = [
-            name
-            for name in texts
-            if not name.startswith(marks.PREFIX) and _is_unchanged(rows[name]).any()
-        ]
+        names = [it for it in rows.column_names if not it.startswith(marks.PREFIX)]
+        self._carried = [it for it in names if _is_unchanged(rows[it]).any()]
 
     def write(self) -> tuple[list[DataFile], set[DataFile]]:
         metadata, snapshot = self._metadata, self._metadata.current_snapshot()
@@ -176,7 +172,7 @@ class _Upsert:
             is_source = is_first | ~(is_put & _is_unchanged(both[name]))[order]
             previous = order[np.maximum.accumulate(np.arange(len(order)) * is_source)]
             sources = np.arange(len(both))
-            # Without a previous value, the placeholder stays, because NULL would be a false value.
+            # Without a previous value, Debezium's marker stays, because NULL would be a false value.
             sources[order] = np.where(is_put[previous], previous, order)
             values = both[name].take(sources[count:][is_current[count:]])
             at = new_rows.column_names.index(name)
@@ -205,6 +201,12 @@ def _places(table: pa.Table) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _is_unchanged(values: pa.ChunkedArray) -> np.ndarray:
+    """Returns which values are Debezium's marker. For an array, that is its only element."""
+    if pa.types.is_large_list(values.type):
+        is_single = pc.equal(pc.list_value_length(values), 1)
+        return _is_unchanged(pc.list_element(pc.if_else(is_single, values, None), 0))
+    if values.type not in _TEXTS:
+        return np.zeros(len(values), bool)
     return np.array(pc.is_in(values, _UNCHANGED.cast(values.type)))
 
 
