@@ -2,6 +2,7 @@
 
 import json
 
+import duckdb
 import pyarrow as pa
 import pytest
 
@@ -87,3 +88,11 @@ def test_invalid_json_is_not_stored(chats, sql, adbc, text):
     adbc.adbc_ingest("t", pa.table({"status": ["[1]"]}), "append")
     sql("UPDATE t SET n = 5 WHERE n = 1")
     assert sql("SELECT status FROM t ORDER BY n") == [("NaN",), ('"ok"',), ("[1]",)]
+
+
+def test_an_export_to_parquet_marks_json_for_other_engines(chats, sql, volume, tmp_path):
+    sql(f"COPY (SELECT messages FROM t WHERE n = 1) TO 'holdfast://{volume.name}/out.parquet'")
+    (path := tmp_path / "out.parquet").write_bytes(volume.get("out.parquet"))
+    with duckdb.connect() as engine:
+        [(text,)] = engine.sql(f"SELECT to_json(messages) FROM '{path}'").fetchall()
+    assert json.loads(text) == MESSAGES

@@ -100,3 +100,9 @@ def test_a_bound_on_a_partition_keeps_the_rows_that_lack_its_value(sql):
     )
     with pytest.warns(IncompleteResultWarning, match="of 'at' in 1 error row"):
         assert sql("SELECT sum(n) FROM t WHERE at < '2026-01-02'") == [(1,)]
+
+
+def test_a_renamed_column_still_warns(orders, sql):
+    sql("ALTER TABLE t RENAME COLUMN price TO cost")
+    with pytest.warns(IncompleteResultWarning, match="'cost' in 2 error rows"):
+        sql("SELECT sum(cost) FROM t")

@@ -172,3 +172,32 @@ def test_other_engines_cannot_roll_back_over_records(make, run, served, volume):
             table.manage_snapshots().rollback_to_snapshot(first).commit()
         table.manage_snapshots().rollback_to_snapshot(second).commit()
     assert numbers_of(pair) == [0, 1]
+
+
+def test_undo_follows_a_column_through_a_rename_and_a_wider_type(make, run, undoable):
+    headers = {"content-type": "text"}
+    send(pair := make(), 1, 2, cost=10, headers=headers)
+    undo = undoable("DELETE FROM events WHERE n = 1")
+    run("ALTER TABLE events RENAME COLUMN cost TO price")
+    send(pair, 3, price=4.5, headers=headers)
+    run(undo)
+    found = run('SELECT n, price, headers."content-type" FROM events ORDER BY n')
+    assert found == [(1, 10, "text"), (2, 10, "text"), (3, 4.5, "text")]
+
+
+def test_undo_widens_a_column_that_would_not_hold_the_restored_values(make, run, undoable):
+    send(pair := make(), 1, v=2**60 + 1)
+    undo = undoable("DELETE FROM events")
+    send(pair, 2, v=4.5)
+    run(undo)
+    assert run("SELECT v FROM events ORDER BY n") == [(str(2**60 + 1),), ("4.5",)]
+
+
+def test_error_rows_that_an_undo_brings_back_are_counted(make, run, undoable):
+    (pair := make()).produce("{broken")
+    pair.catch_up()
+    undo = undoable("DELETE FROM events")
+    send(pair, 1)
+    assert not pair.progress().error_rows
+    run(undo)
+    wait_for("the count", lambda: pair.progress().error_rows == 1, 60)

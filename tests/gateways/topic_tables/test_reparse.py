@@ -86,3 +86,18 @@ def test_an_upserted_table_keeps_one_row_for_each_key(library, new_name):
         (None, None),
     ]
     library.delete_topic(pair.topic.name)
+
+
+def test_values_that_a_user_has_changed_or_removed_stay_so(pair):
+    table = pair.declare(pa.schema({"n": pa.int64()}))
+    pair.produce({"n": 2.5, "email": "a@example.com"}, {"n": 3.5, "email": "b@example.com"})
+    pair.write()
+    rows = pair.load().scan().to_arrow()
+    for name, values in {"n": [7, None], "email": [None, "b"]}.items():
+        field = rows.field(name)
+        rows = rows.set_column(rows.column_names.index(name), field, pa.array(values, field.type))
+    pair.load().overwrite(rows)
+    field_id = table.schema().find_field("n").field_id
+    change_type(pair.warehouse, ("db", "events"), field_id, t.DoubleType(), is_json=False)
+    assert not pair.reparse()["error_rows"]
+    assert pair.fields() == [{"n": 7}, {"n": 3.5, "email": "b"}]

@@ -7,6 +7,7 @@ import random
 import pyarrow as pa
 import pytest
 from pyiceberg import types as t
+from pyiceberg.transforms import DayTransform
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.tables import maintain_table
@@ -175,3 +176,35 @@ def test_a_pass_stops_when_its_memory_is_full(pair):
         pair.produce(*sent[partition * 200 :][:200], partition=partition)
     counts = list(iter(lambda: pair.write(memory_bytes=16 << 18)["rows"], 0))
     assert len(counts) > 1 and pair.values() == sent
+
+
+def test_a_field_does_not_take_the_name_of_a_partition(pair):
+    table = pair.declare(pa.schema({"at": pa.date32()}))
+    table.update_spec().add_field("at", DayTransform(), "at_day").commit()
+    send(pair, [{"at_day": "Monday"}])
+    assert pair.types() == {"at": "date"}
+
+
+def test_the_keys_of_a_sparse_object_keep_their_case(pair):
+    send(pair, [{"p": {it: -1}} for it in ("The", "a", "b", "c", "d")], [{"p": {"the": -2}}])
+
+
+def test_the_last_of_two_equal_keys_counts(pair):
+    pair.declare(pa.schema({"m": pa.map_(pa.string(), pa.int64())}))
+    pair.produce('{"m": {"a": 1, "b": 2, "a": 3}, "n": "x", "n": "y", "": 1, "": 2}')
+    assert not pair.write()["error_rows"]
+    assert pair.values() == [{"m": {"b": 2, "a": 3}, "n": "y", "": 2}]
+
+
+def test_stored_values_become_the_json_text_that_they_came_as(pair):
+    table = pair.declare(pa.schema({"declared": pa.string()}))
+    for value in ({"n": 200, "declared": [1]}, {"n": 0.5, "declared": "[plain"}, {"n": "n/a"}):
+        pair.produce(value)
+        pair.write()
+    field_id = table.schema().find_field("declared").field_id
+    retyping.change_type(pair.warehouse, ("db", "events"), field_id, t.StringType(), is_json=True)
+    assert pair.fields() == [
+        {"n": "200", "declared": "[1]"},
+        {"n": "0.5", "declared": '"[plain"'},
+        {"n": '"n/a"'},
+    ]

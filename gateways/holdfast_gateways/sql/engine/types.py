@@ -58,10 +58,12 @@ def has_json(kind: pa.DataType) -> bool:
     return bool(plain_type(kind) != plain_type(kind, keeps_json=True))
 
 
-def client_schema(schema: pa.Schema) -> pa.Schema:
+def client_schema(schema: pa.Schema, keeps_json: bool = False) -> pa.Schema:
     """Returns nullable columns that every client can read: a UUID is its 16 bytes."""
     leaf = {pa.uuid(): pa.binary(16)}
-    return pa.schema([(it.name, plain_type(it.type, lambda t: leaf.get(t, t))) for it in schema])
+    return pa.schema(
+        [(it.name, plain_type(it.type, lambda t: leaf.get(t, t), keeps_json)) for it in schema]
+    )
 
 
 def renamed(kind: pa.DataType) -> pa.DataType:

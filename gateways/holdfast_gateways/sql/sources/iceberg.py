@@ -130,8 +130,7 @@ class TableReader:
 
     def check(self, scan: Scan) -> None:
         """Warns or raises if a scan would miss the values of error rows."""
-        topics = marks.topics_of(self._scan.table_metadata)
-        report_misfits(self._scope, topics, self.arrow.names, scan, self._error_rows)
+        report_misfits(self._scope, self._scan.table_metadata, self.schema, scan, self._error_rows)
 
     def _error_rows(self, scan: Scan) -> str:
         error_id = self.schema.find_field(marks.ERROR).field_id

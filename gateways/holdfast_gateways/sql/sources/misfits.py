@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+
+from pyiceberg.schema import Schema
+from pyiceberg.table.metadata import TableMetadata
 
 from holdfast.errors import FailedPrecondition
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Scan
 from holdfast_gateways.sql.syntax.tokens import literal
-from holdfast_gateways.tables.topics.marks import ERROR, MISFITS, PREFIX
+from holdfast_gateways.tables.topics.layout import origins
+from holdfast_gateways.tables.topics.marks import ERROR, MISFITS, PREFIX, topics_of
 
 _FUNCTIONS = {"prefix": "^@"}
 
 
 def report_misfits(
     scope: Scope,
-    topics: Sequence[str],
-    names: Sequence[str],
+    metadata: TableMetadata,
+    schema: Schema,
     scan: Scan,
     rows: Callable[[Scan], str],
 ) -> None:
@@ -24,11 +28,12 @@ def report_misfits(
 
     Args:
         scope: The call.
-        topics: The topics that write to the table.
-        names: The table's columns.
+        metadata: The table.
+        schema: The columns of the snapshot that is read.
         scan: What the statement reads of the table.
         rows: Returns a SELECT of the files with error rows, or "" if there are none.
     """
+    topics, names = topics_of(metadata), [it.name for it in schema.fields]
     read = [it for it in names if it in (names if scan.columns is None else scan.columns)]
     affected = [it for it in read if not it.startswith(PREFIX)]
     if not (topics and affected and ERROR in names) or ERROR in read:
@@ -37,9 +42,11 @@ def report_misfits(
     if not (select := rows(Scan(bounds, {ERROR, MISFITS, *(it.column for it in bounds)}))):
         return
     columns = {name: f"c{at}" for at, name in enumerate(names)}
+    former_names = _former_names(metadata, schema)
 
     def lacks(name: str) -> str:
-        is_listed = f"list_contains({columns.get(MISFITS, 'NULL')}, {literal(name)})"
+        listed = ", ".join(map(literal, former_names[name]))
+        is_listed = f"list_has_any({columns.get(MISFITS, 'NULL')}, [{listed}])"
         return "false" if name.startswith(PREFIX) else f"coalesce({is_listed}, true)"
 
     # A bound cannot exclude a row that lacks the value which it compares.
@@ -65,3 +72,12 @@ def report_misfits(
         if scope.job.wants_schema:  # Only Holdfast's own clients do not.
             raise FailedPrecondition(message)
         scope.warnings[message] = None
+
+
+def _former_names(metadata: TableMetadata, schema: Schema) -> dict[str, set[str]]:
+    """Returns all names that each column has had, because an error row has that of its time."""
+    first_ids = origins(metadata)
+    names: dict[int, set[str]] = {}
+    for field in (field for it in metadata.schemas for field in it.fields):
+        names.setdefault(first_ids[field.field_id], set()).add(field.name)
+    return {it.name: names[first_ids[it.field_id]] for it in schema.fields}

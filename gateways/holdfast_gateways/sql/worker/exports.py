@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from holdfast.errors import InvalidArgument
-from holdfast_gateways.sql.engine.types import JSON, client_schema, has_json, sql_type
+from holdfast_gateways.sql.engine.types import JSON, client_schema, sql_type
 from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.syntax.tokens import literal, quoted
@@ -30,7 +30,7 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
         raise InvalidArgument(f"COPY writes one file: {url} must be '{SCHEME}VOLUME/PATH.parquet'")
     if not (write := _WRITERS.get(options.get("format") or path.rpartition(".")[2].lower())):
         raise InvalidArgument(f"COPY cannot write {url}: its formats are {', '.join(_WRITERS)}")
-    schema = client_schema(result := query.schema())
+    schema = client_schema(query.schema(), keeps_json=True)
     if len(set(schema.names)) < len(schema):
         raise InvalidArgument("two columns have the same name: rename one with AS")
     for field in schema if write is not _write_parquet else ():
@@ -39,8 +39,6 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
                 f"column {field.name!r} holds bytes, which only Parquet keeps: CAST a UUID to "
                 "TEXT, and use hex(COLUMN) for others"
             )
-    if write is not _write_parquet:  # JSON is embedded in other JSON, instead of being quoted.
-        schema = pa.schema(it if has_json(it.type) else schema.field(it.name) for it in result)
     with scope.volume(volume).open(path, "wb") as file:
         return write(scope, query, schema, file)
 

@@ -20,7 +20,7 @@ from pyiceberg.table.snapshots import Operation, Snapshot
 
 from holdfast.errors import FailedPrecondition, NotFound, PermissionDenied
 from holdfast_gateways.sql.sources.catalog import Name
-from holdfast_gateways.sql.sources.iceberg import TableReader
+from holdfast_gateways.sql.sources.iceberg import FILE, ROW, TableReader
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Scan
 from holdfast_gateways.sql.worker.results import batches_of
@@ -61,7 +61,7 @@ def later_rows(scope: Scope, table: Table, old: Snapshot) -> Iterator[Part]:
         seen.update(found)
         if tasks[-1] and set(IDENTITY) <= set(names := reader.arrow.names):
             identity = ", ".join(f"#{names.index(it) + 1}" for it in IDENTITY)
-            rows = reader.rows(tasks[-1], Scan((), IDENTITY), has_positions=True)
+            rows = reader.rows(tasks[-1], Scan((), (*IDENTITY, FILE, ROW)), has_positions=True)
             selects.append(
                 f"SELECT {identity}, {number}, #{len(names) + 1}, #{len(names) + 2} FROM ({rows})"
             )

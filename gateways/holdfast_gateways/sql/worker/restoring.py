@@ -8,15 +8,17 @@ expires, without checking whether a later snapshot has added it again.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 import numpy as np
 import pyarrow as pa
 from pyiceberg.manifest import DataFile
 from pyiceberg.schema import Schema, index_by_name
 from pyiceberg.table import Table
+from pyiceberg.types import StringType
 
-from holdfast.errors import InvalidArgument
+from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
 from holdfast_gateways.sql.sources.catalog import Name
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.snapshots import snapshot_of
@@ -33,10 +35,12 @@ from holdfast_gateways.sql.worker.later_records import (
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.row_changes import attempts, kept_changing
 from holdfast_gateways.sql.worker.writing import FileWriter
-from holdfast_gateways.tables import TableState, VolumeFileIO
+from holdfast_gateways.tables import TableState, VolumeFileIO, Warehouse
 from holdfast_gateways.tables.own_files import OwnFiles
 from holdfast_gateways.tables.topics import marks
-from holdfast_gateways.tables.topics.conversion import converted
+from holdfast_gateways.tables.topics.conversion import Conversion, StoredMisfitError
+from holdfast_gateways.tables.topics.layout import Layout, origins
+from holdfast_gateways.tables.topics.retyping import change_type
 
 _Files = dict[DataFile, list[set[DataFile] | None]]
 """The deletes of each listing of a data file, or None if only some of its rows are wanted."""
@@ -67,18 +71,30 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
         old, now = _files(parts), _files([Part(current, it) for it in current.tasks(())])
         # With earlier offsets, all files are replaced. The commit can then follow further passes.
         kept = set() if offsets else {it for it in old if old[it] == now.get(it)}
-        with FileWriter(scope, transaction) as writer:
-            files = _returned(table, [it for it in parts if it.task.file not in kept], now, writer)
-            count = sum(it.record_count for it in files)
-            count += sum(_row_count(it) for it in parts if it.task.file in kept)
+        returning = [it for it in parts if it.task.file not in kept]
+        try:
+            with FileWriter(scope, transaction) as writer:
+                files = _returned(table, returning, now, writer)
+        except StoredMisfitError as misfit:
+            if misfit.field_id not in Layout.of(table.metadata).inferred:
+                raise InvalidArgument(
+                    f"{misfit.message}: first widen it with ALTER TABLE"
+                ) from None
+            warehouse = Warehouse(scope.volume(name.volume))
+            change_type(warehouse, name.identifier, misfit.field_id, StringType(), is_json=True)
+            continue
+        count = sum(it.record_count for it in files)
+        count += sum(_row_count(it) for it in parts if it.task.file in kept)
         removed = None if offsets else now.keys() - kept
         # As for a MERGE, a concurrent pass's append can count as having come afterwards.
         committed = commit(
             transaction, files, removed, sets_all_rows=True, is_upsert=is_appended, offsets=offsets
         )
         if committed:
-            for topic in topics if offsets else ():
-                scope.cluster.streams.configure(topic)  # This makes the table due for a pass.
+            # This makes the table due for a pass, which also counts the error rows again.
+            for topic in topics:
+                with suppress(*() if offsets else (NotFound, PermissionDenied)):
+                    scope.cluster.streams.configure(topic)
             return outcome_of(count, committed)
         writer.discard()
     raise kept_changing()
@@ -90,7 +106,15 @@ def _returned(
     """Returns files with the rows of `parts`. `now` has the files that the table has so far."""
     assert isinstance(table.io, VolumeFileIO)
     own = OwnFiles(TableState(table.metadata, table.metadata_location, table.io))
-    retyped = {it for it in {it.reader for it in parts} if _has_replaced(it.schema, table.schema())}
+    json_ids, first_ids = (
+        marks.field_ids(table.metadata, marks.JSON_FIELDS),
+        origins(table.metadata),
+    )
+    retyped = {
+        reader: Conversion(reader.schema, table.schema(), json_ids, first_ids)
+        for reader in {it.reader for it in parts}
+        if _has_replaced(reader.schema, table.schema(), first_ids)
+    }
     copied, foreign = [], []
     for part in parts:
         file = part.task.file
@@ -105,20 +129,19 @@ def _returned(
             # rules of the file's path.
             foreign.append(file)
         else:
-            writer.write(_batches(table, part, part.reader in retyped))
+            writer.write(_batches(table, part, retyped.get(part.reader)))
     writer.copy(copied)
     return [*writer.flush(), *foreign]
 
 
-def _batches(table: Table, part: Part, is_retyped: bool) -> Iterator[pa.RecordBatch]:
+def _batches(table: Table, part: Part, conversion: Conversion | None) -> Iterator[pa.RecordBatch]:
     """Yields the rows of a part in the table's current columns."""
     reader, start = part.reader, 0
     wanted = np.zeros(part.task.file.record_count, np.bool_)
     wanted[slice(None) if part.rows is None else part.rows] = True
-    json_ids = marks.field_ids(table.metadata, marks.JSON_FIELDS)
-    for batch in reader.batches([part.task], (), None if is_retyped else table.schema()):
+    for batch in reader.batches([part.task], (), None if conversion else table.schema()):
         rows = batch.filter(wanted[start : (start := start + batch.num_rows)])
-        yield converted(rows, reader.schema, table.schema(), json_ids) if is_retyped else rows
+        yield conversion.of(rows) if conversion else rows
 
 
 def _check_columns(name: Name, old: Schema, new: Schema, version: str, has_topic: bool) -> None:
@@ -133,7 +156,7 @@ def _check_columns(name: Name, old: Schema, new: Schema, version: str, has_topic
             f"RESTORE cannot keep the topic's records unless table {name.table} has the columns "
             f"{', '.join(IDENTITY)}, and none that is NOT NULL: correct its columns first"
         )
-    is_replaced = old.field_ids.isdisjoint(new.field_ids) or _has_replaced(old, new)
+    is_replaced = old.field_ids.isdisjoint(new.field_ids) or _has_replaced(old, new, {})
     if not has_topic and (is_replaced or is_stricter):
         raise InvalidArgument(
             f"table {name.table} had other columns in version {version}: use CREATE OR REPLACE "
@@ -141,10 +164,12 @@ def _check_columns(name: Name, old: Schema, new: Schema, version: str, has_topic
         )
 
 
-def _has_replaced(old: Schema, new: Schema) -> bool:
-    """Returns whether a new field, at any depth, has the name of an old one."""
+def _has_replaced(old: Schema, new: Schema, first_ids: Mapping[int, int]) -> bool:
+    """Returns whether a new field, at any depth, has the name or the origin of an old one."""
     names, ids = index_by_name(old), old.field_ids
-    return any(name in names and it not in ids for name, it in index_by_name(new).items())
+    firsts = {first_ids.get(it, it) for it in ids}
+    added = {name: it for name, it in index_by_name(new).items() if it not in ids}
+    return any(name in names or first_ids.get(it) in firsts for name, it in added.items())
 
 
 def _files(parts: list[Part]) -> _Files:

@@ -97,6 +97,7 @@ class _Widening:
     ) -> list[t.NestedField]:
         """Returns the widened fields of a struct, and those new ones that can be added to it."""
         taken, fields = {name for it in old for name in _full_names(it)}, []
+        taken |= self._layout.partition_names if depth == 0 else set()
         for before in old:
             after = self._widened(before, depth)
             if after != before and not _claim(

@@ -8,7 +8,7 @@ from typing import Any
 
 from pydantic import BaseModel
 from pyiceberg import types as t
-from pyiceberg.schema import Schema, assign_fresh_schema_ids
+from pyiceberg.schema import Schema, assign_fresh_schema_ids, index_by_name
 from pyiceberg.table import update as u
 from pyiceberg.table.metadata import TableMetadata
 
@@ -32,13 +32,16 @@ class Layout(BaseModel, frozen=True):
     """The elements of lists and the values of maps that have held nothing but nulls so far."""
     has_varying_keys: bool
     """Whether the top-level objects have had ever new keys."""
+    partition_names: frozenset[str]
+    """Iceberg's Java library cannot load a table that has another column with such a name."""
 
     @classmethod
     def of(cls, metadata: TableMetadata) -> Layout:
         schema, inferred = metadata.schema(), marks.field_ids(metadata, _INFERRED_FIELDS)
         if _INFERRED_FIELDS not in metadata.properties and marks.topics_of(metadata):
             inferred = _inferred_by_release_0_4(metadata)
-        fixed = {field.source_id for it in metadata.partition_specs for field in it.fields}
+        partitions = [field for it in metadata.partition_specs for field in it.fields]
+        fixed = {it.source_id for it in partitions}
         fixed |= {field.source_id for it in metadata.sort_orders for field in it.fields}
         return cls(
             columns=schema,
@@ -52,6 +55,7 @@ class Layout(BaseModel, frozen=True):
             json_text=frozenset(marks.field_ids(metadata, marks.JSON_FIELDS)),
             untyped=frozenset(marks.field_ids(metadata, _UNTYPED_FIELDS)),
             has_varying_keys=_VARYING_KEYS in metadata.properties,
+            partition_names=frozenset(it.name.lower() for it in partitions),
         )
 
     def updates(self, metadata: TableMetadata) -> list[u.TableUpdate]:
@@ -87,6 +91,7 @@ class Layout(BaseModel, frozen=True):
             json_text=self.json_text | ids.intersection(json_text),
             untyped=ids & self.untyped.union(untyped),
             has_varying_keys=self.has_varying_keys,
+            partition_names=self.partition_names,
         )
 
     def with_columns(self, wanted: Iterable[t.NestedField]) -> Layout:
@@ -132,6 +137,19 @@ def _inferred_by_release_0_4(metadata: TableMetadata) -> set[int]:
             for it in descendants([field])
         )
     }
+
+
+def origins(metadata: TableMetadata) -> dict[int, int]:
+    """Returns, for each field that a table has had, the id that it had before any retyping."""
+    found: dict[int, int] = {}
+    before: dict[str, int] = {}
+    for schema in sorted(metadata.schemas, key=lambda it: it.schema_id):
+        ids = {*(now := index_by_name(schema)).values()}
+        for name, field_id in now.items():
+            is_replaced = name in before and before[name] not in ids
+            found.setdefault(field_id, found[before[name]] if is_replaced else field_id)
+        before = now
+    return found
 
 
 def children(kind: t.IcebergType) -> Sequence[t.NestedField]:

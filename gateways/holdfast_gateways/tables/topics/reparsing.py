@@ -17,7 +17,7 @@ from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.columns import OWN_COLUMNS, RECORD_SCHEMA
 from holdfast_gateways.tables.topics.commits import WORK_S, Target, UnfinishedError, with_layout
-from holdfast_gateways.tables.topics.conversion import converted
+from holdfast_gateways.tables.topics.conversion import Conversion
 from holdfast_gateways.tables.topics.decoding import Decoded, decoded
 from holdfast_gateways.tables.topics.error_rows import files_with_values
 from holdfast_gateways.tables.topics.files import BUFFER_BYTES, PassFiles, in_folder, live_rows
@@ -46,7 +46,6 @@ class Reparse:
 
     def run(self, request_ms: int) -> TableState:
         """Returns the version in which all is done, or raises UnfinishedError."""
-        # Release 0.4.0 kept framed values without an error.
         column, folder = marks.VALUE if self._registry else marks.ERROR, f"reparsed-{request_ms}"
         state, end_s = self._state, time.monotonic() + WORK_S
         tasks = [it for it, _ in files_with_values(state, column)]
@@ -80,15 +79,20 @@ class Reparse:
             new = self._settled_rows(changes)
             if self._stored.replaced_in(self._layout):
                 return
-            old = converted(old, self._stored.columns, self._layout.columns, self._layout.json_text)
+            old = Conversion(self._stored.columns, self._layout.columns, self._layout.json_text).of(
+                old
+            )
             if rows := _merged(pa.table(old), positions, new, changes.actions):
                 yield rows
 
     def _decoded(self, rows: pa.RecordBatch) -> tuple[pa.Array, Decoded]:
         """Returns the numbers of the rows to parse, and their records."""
-        is_final = pc.match_substring_regex(rows[marks.ERROR], _FINAL).fill_null(False)
-        is_own = pc.equal(rows[marks.TOPIC], self._target.topic).fill_null(False)
-        is_wanted = pc.and_not(pc.and_(is_own, rows[marks.VALUE].is_valid()), is_final)
+        errors, values = rows[marks.ERROR], rows[marks.VALUE]
+        is_curable = pc.invert(pc.match_substring_regex(errors, _FINAL))
+        # Release 0.4.0 kept framed values without an error.
+        is_framed = pc.and_(pc.starts_with(values, "\0"), _misfits(rows).is_null())
+        is_own = pc.and_(pc.equal(rows[marks.TOPIC], self._target.topic), values.is_valid())
+        is_wanted = pc.and_(is_own, pc.coalesce(is_curable, is_framed))
         if self._is_upserted:
             # A key that could not be read when it came may have missed later records and deletes.
             keys = decoded(_as_records(rows), self._registry, True).records[marks.KEY]
@@ -113,6 +117,12 @@ class Reparse:
         return pa.concat_tables(parts)
 
 
+def _misfits(rows: pa.Table | pa.RecordBatch) -> pa.ChunkedArray:
+    """Returns the columns that each row lacks. Null means all of them."""
+    has_column = marks.MISFITS in rows.column_names
+    return pa.table(rows)[marks.MISFITS] if has_column else pa.chunked_array([pa.nulls(len(rows))])
+
+
 def _as_records(rows: pa.RecordBatch) -> pa.Table:
     records = pa.table(rows).select([it.name for it in RECORD_SCHEMA.fields])
     field = records.field(marks.ERROR)
@@ -122,19 +132,17 @@ def _as_records(rows: pa.RecordBatch) -> pa.Table:
 def _merged(
     old: pa.Table, positions: pa.Array, new: pa.Table, actions: pa.Array | None
 ) -> pa.Table:
-    """Puts new rows in the place of old ones, whose values stay unless they were incomplete.
-
-    A user may have set those values.
-    """
+    """Gives old rows the values that they lack. A user may have changed the others."""
     at, before = positions.to_numpy(), old.take(positions)
-    has_misfits = marks.MISFITS in old.column_names
-    misfits = (
-        [it or () for it in before[marks.MISFITS].to_pylist()] if has_misfits else [()] * len(at)
-    )
-    columns = []
+    misfits, columns = _misfits(before).to_pylist(), []
+    lacks_all = np.array([it is None for it in misfits], bool)
     for name in old.column_names:
-        is_new = before[name].is_null().to_numpy() | np.array([name in it for it in misfits], bool)
-        is_new |= name in OWN_COLUMNS
+        is_null = before[name].is_null().to_numpy()
+        is_listed = np.array([name in (it or ()) for it in misfits], bool)
+        # A list, struct or map with a misfit is not null, but incomplete.
+        is_nested = pa.types.is_nested(old.field(name).type)
+        is_new = (is_null & lacks_all) | (is_listed & (is_null | is_nested))
+        is_new |= name in OWN_COLUMNS and name != marks.EXTRA
         taken = np.arange(len(old))
         taken[at[is_new]] = len(old) + np.flatnonzero(is_new)
         columns.append(pa.chunked_array([*old[name].chunks, *new[name].chunks]).take(taken))

@@ -32,7 +32,7 @@ from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.columns import check_schema
 from holdfast_gateways.tables.topics.commits import WORK_S, Target, UnfinishedError, with_layout
-from holdfast_gateways.tables.topics.conversion import StoredMisfitError, converted
+from holdfast_gateways.tables.topics.conversion import Conversion, StoredMisfitError
 from holdfast_gateways.tables.topics.files import (
     BUFFER_BYTES,
     PassFiles,
@@ -143,9 +143,9 @@ class _Rewrite:
     def _rewritten(self, state: TableState, task: FileScanTask, location: str) -> list[m.DataFile]:
         old, new = self._old.columns, self._new.columns
         metadata = in_folder(with_layout(state, self._new), state.io, self._name)
-        batches = (
-            converted(it, old, new, self._new.json_text) for it in live_rows(state, task, old)
-        )
+        declared = old.field_ids - self._old.inferred
+        conversion = Conversion(old, new, self._new.json_text, declared_ids=declared)
+        batches = map(conversion.of, live_rows(state, task, old))
         with PassFiles(state.io) as io:
             files = [
                 file

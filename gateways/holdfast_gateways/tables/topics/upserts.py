@@ -172,7 +172,7 @@ class _Upsert:
             is_source = is_first | ~(is_put & _is_unchanged(both[name]))[order]
             previous = order[np.maximum.accumulate(np.arange(len(order)) * is_source)]
             sources = np.arange(len(both))
-            # Without a previous value, Debezium's marker stays, because NULL would be a false value.
+            # Without a previous value, Debezium's marker stays, because NULL would be wrong.
             sources[order] = np.where(is_put[previous], previous, order)
             values = both[name].take(sources[count:][is_current[count:]])
             at = new_rows.column_names.index(name)

@@ -1,8 +1,8 @@
 //! Reads one JSON object into the columns of a table. A value that does not fit becomes null.
 
-use std::collections::HashSet;
 use std::mem;
 
+use foldhash::HashMap;
 use jiter::{Jiter, JiterError, Peek};
 
 use super::CELL_BYTES;
@@ -72,8 +72,7 @@ impl<'a> Reader<'a> {
         self.json.finish()?;
         if !others.is_empty() {
             extra.resize(fields.len());
-            let mut seen = HashSet::new();
-            for (name, text) in others.iter().rev().filter(|it| seen.insert(&it.0)) {
+            for (name, text) in last_of_each(&others) {
                 extra.children[0].push(name.as_bytes());
                 extra.children[1].push(text.as_bytes());
             }
@@ -206,17 +205,13 @@ impl<'a> Reader<'a> {
             (key, width) = (self.json.next_key()?, width + 1);
         }
         let mut left = Vec::new();
-        // Query engines ignore the case of names, so a field takes a column that is still free.
+        // Query engines ignore the case of names, so a field takes a column that is still free. In a
+        // sparse object, the names are more likely data, such as tokens, and their case matters.
+        let ignores_case = !parent.is_inferred || 4 * width >= parent.children.len();
         for (name, text) in others.into_iter().filter(|it| it.1 != "null") {
             let is_free = |it: &Column| it.len() == rows && it.name.eq_ignore_ascii_case(&name);
-            if let Some(index) = parent.children.iter().position(is_free) {
-                let outer = (
-                    self.text,
-                    mem::replace(&mut self.json, parser(text.as_bytes())),
-                );
-                self.text = text;
-                self.field(parent, index)?;
-                (self.text, self.json) = outer;
+            if ignores_case && let Some(index) = parent.children.iter().position(is_free) {
+                self.within(text, |reader| reader.field(parent, index))?;
             } else {
                 self.spend(16)?;
                 let (column, field) = (parent.id, Some((name.clone(), width)));
@@ -250,22 +245,42 @@ impl<'a> Reader<'a> {
 
     /// Returns false if the map only stands in for empty objects, and this one has a value.
     fn entries(&mut self, map: &mut Column) -> Result<bool, Stop> {
-        let (mut key, mut seen, mut fits) = (self.json.known_object()?, HashSet::new(), true);
+        let (mut key, mut entries) = (self.json.known_object()?, Vec::new());
         while let Some(name) = key {
-            if seen.insert(name.to_owned()) && push_text(&mut map.children[0], name).is_some() {
-                fits &= map.children[1].kind != Kind::Unknown || self.json.peek()? == Peek::Null;
-                self.value(&mut map.children[1])?;
-            } else {
-                let name = shortened(name).to_owned();
-                self.note(map, || {
-                    format!("has the key {name:?} twice, or it does not fit")
-                });
-                self.skip()?;
-            }
+            entries.push((name.to_owned(), self.skip()?));
             key = self.json.next_key()?;
         }
-        Ok(fits)
+        if map.children[1].kind == Kind::Unknown && entries.iter().any(|it| it.1 != "null") {
+            return Ok(false);
+        }
+        for (name, text) in last_of_each(&entries) {
+            match push_text(&mut map.children[0], name) {
+                Some(()) => self.within(text, |reader| reader.value(&mut map.children[1]))?,
+                None => self.note(map, || format!("cannot take the key {:?}", shortened(name))),
+            }
+        }
+        Ok(true)
     }
+
+    /// Reads a value that was skipped.
+    fn within(
+        &mut self,
+        text: &'a str,
+        read: impl FnOnce(&mut Self) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let json = mem::replace(&mut self.json, parser(text.as_bytes()));
+        let outer = (mem::replace(&mut self.text, text), json);
+        read(self)?;
+        (self.text, self.json) = outer;
+        Ok(())
+    }
+}
+
+/// Yields the last of the entries that have the same name.
+fn last_of_each<T>(entries: &[(String, T)]) -> impl Iterator<Item = &(String, T)> {
+    let last: HashMap<_, usize> = entries.iter().map(|it| &it.0).zip(0..).collect();
+    let numbered = entries.iter().enumerate();
+    numbered.filter_map(move |(at, it)| (last[&it.0] == at).then_some(it))
 }
 
 fn shortened(name: &str) -> &str {
