@@ -86,6 +86,10 @@ class LocalLayout:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "serve", select_gateways(self.serve))
+        if any("@" in it and not it.startswith("file:") for it in self.schema_registries):
+            raise InvalidArgument(
+                "a schema registry's credentials must be in a file: use file:PATH"
+            )
         check_rdma_device(self.rdma_device)
         check_name("tenant", self.tenant)
         if not 0 <= self.data_nodes <= DATA_NODES_MAX:

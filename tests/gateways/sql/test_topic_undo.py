@@ -201,3 +201,12 @@ def test_error_rows_that_an_undo_brings_back_are_counted(make, run, undoable):
     assert not pair.progress().error_rows
     run(undo)
     wait_for("the count", lambda: pair.progress().error_rows == 1, 60)
+
+
+def test_no_replay_where_compaction_may_have_removed_a_value(make, run, undoable):
+    send(pair := make(table_mode="upsert", cleanup_policy="compact"), 1, 2, body="old")
+    undo = undoable("DELETE FROM events WHERE n = 2")
+    send(pair, 1, body="new")
+    send(pair, 1, body="__debezium_unavailable_value")
+    with pytest.raises(FailedPrecondition, match="compaction may have removed values"):
+        run(undo)

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from holdfast_gateways.tables.topics.decoding import decoded
-from holdfast_gateways.tables.topics.marks import DELETE, KEEP, PUT, SKIP, TRUNCATE
+from holdfast_gateways.tables.topics.marks import DELETE, KEEP, PUT, SKIP, TRUNCATE, UNAPPLIED
 from tests.support.streams.registry import SchemaRegistry, record, records_of, types_of
 
 SOURCE = {"version": "3.3.0.Final", "connector": "postgresql", "ts_ms": 1}
@@ -72,17 +72,16 @@ def test_a_users_own_fields_are_no_envelope():
 def test_tombstones_missing_keys_and_errors():
     values = [None, {"schema": None, "payload": None}, envelope("t"), {"n": 1}, None, None, None]
     keys, errors = [b"k", b"", None, None, None, None, b"k"], [None] * 5 + ["earlier"] * 2
-    no_key = KEEP, "the record has no key, which an upserted table needs"
+    no_key = KEEP, f"{UNAPPLIED}the record has no key, which an upserted table needs"
     assert changes(run(values, keys, errors=errors)) == [
         *[(DELETE, None)] * 2,
         (TRUNCATE, None),
         *[no_key] * 2,
-        (KEEP, "earlier"),
-        (PUT, "earlier"),
+        *[(KEEP, f"{UNAPPLIED}earlier")] * 2,
     ]
     found = changes(run([envelope("u"), b'{"op": "c", ', b"\0\0\0\0\1x"]))
     for (action, error), text in zip(found, ["`after`", "Expecting", "registry"], strict=True):
-        assert action == PUT
+        assert action == KEEP
         assert text in error
     assert run([b'text with "op": 1']).texts.to_pylist() == [b'text with "op": 1']
     assert changes(run([])) == []
@@ -159,16 +158,18 @@ def test_avro_envelopes_and_keys_of_several_schema_versions():
         write, sent = registry.serializer(schema), {"id": 1, "day": 0}
         checked = registry.add({}, schemaType="JSON")
         values = [write(envelope("c", after=sent)), write(envelope("d", sent))]
-        values += [checked + json.dumps(envelope("r", after=sent)).encode(), *[None] * 5]
+        values += [checked + json.dumps(envelope("r", after=sent)).encode(), *[None] * 3]
         keys = [registry.serializer(record("Key", id=it))({"id": 1}) for it in ("int", "long")]
         keys += [
             checked + b'{"id": 1}',
             {"schema": struct(id={"type": "int32"}), "payload": {"id": 1}},
         ]
-        others = [b'{"id": 1}', b'{"payload": 1}', (5).to_bytes(8), b"\0\0\0\1\0unknown"]
+        others = [b'{"id": 1}', b'{"payload": 1}']
         result = run(values, keys + others, registry.client())
-        again = decoded(result.records, registry.client(), True)
+        unknown = records_of([b"{}"] * 2, [keys[0], b"\0\0\0\1\0unknown"])
+        later, first = (decoded(unknown, registry.client(), True, it) for it in (True, None))
     assert changes(result)[:3] == [(PUT, sent | {"day": "1970-01-01"}), (DELETE, None), (PUT, sent)]
     assert types_of(result) == {"id": "long", "day": "date"}
     assert result.records["_record_key"].to_pylist() == [b'{"id":1}'] * 4 + others
-    assert again.records == result.records
+    assert result.has_framed_keys and later.actions.to_pylist() == [PUT, KEEP]
+    assert first.has_framed_keys is False and first.records == unknown

@@ -105,11 +105,3 @@ def test_an_upserted_table_gets_no_delete_before_an_earlier_record(library, new_
     assert len(list(iter(lambda: pair.write(memory_bytes=2 << 20)["rows"], 0))) > 1
     assert [it["_record_key"] for it in pair.rows()] == [b"0"]
     library.delete_topic(pair.topic.name)
-
-
-def test_an_upserted_table_waits_for_the_registry_of_its_keys(library, new_name):
-    pair = TopicTable(library, new_name(), table_mode="upsert")
-    pair.topic.produce(b"\0\0\0\0\2\2", key=b"\0\0\0\0\1\2")
-    with pytest.raises(FailedPrecondition, match="table_schema_registry"):
-        pair.write()
-    library.delete_topic(pair.topic.name)

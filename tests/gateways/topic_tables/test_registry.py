@@ -188,7 +188,7 @@ def test_plain_values_are_not_copied():
 def test_a_registry_that_fails_makes_the_table_wait(registry, status):
     value = registry.add('"long"') + b"\2"
     registry.failure = status, {"error_code": status, "message": "its own words"}
-    with pytest.raises(Unavailable, match=rf"sent no schema \(HTTP status {status}\)$"):
+    with pytest.raises(Unavailable, match=rf"not send schemas/ids/1 \(HTTP status {status}\)$"):
         read(registry.client(), value)
     assert len(registry.requests) == 1
     registry.failure = None

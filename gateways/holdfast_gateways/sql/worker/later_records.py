@@ -135,6 +135,9 @@ def check_replay(
             raise _refusal(f"topic {each} no longer has them all")
         if "compact" in topic.cleanup_policy and age_ms > topic.delete_retention_ms:
             raise _refusal(f"compaction may have removed tombstones from topic {each}")
+        now = json.loads(table.properties[marks.offsets_property(each)])
+        if "compact" in topic.cleanup_policy and now.get(marks.HAS_MARKERS):
+            raise _refusal(f"compaction may have removed values that records of {each} leave out")
 
 
 def _refusal(reason: str) -> FailedPrecondition:

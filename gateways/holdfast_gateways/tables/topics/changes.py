@@ -7,6 +7,7 @@ import secrets
 from base64 import b64encode
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 from holdfast_gateways.tables.topics.marks import DELETE, PUT, SKIP, TRUNCATE
 
@@ -14,15 +15,18 @@ MAY_BE_CHANGE = r'"(op|payload|__deleted)"\s*:'
 """JSON text that does not match this is simply a row."""
 _ACTIONS = {"c": PUT, "r": PUT, "u": PUT, "d": DELETE, "t": TRUNCATE, "m": SKIP}
 _ENVELOPE = {"op", "before", "after", "source", "transaction", "message", "ts_ms", "ts_us", "ts_ns"}
-_MARK = b"__debezium_unavailable_value"
-_UNAVAILABLE = (
-    _MARK.decode(),
-    [_MARK.decode()],
-    f"\\x{_MARK.hex()}",
-    b64encode(_MARK).decode(),
-    [*_MARK],
+_MARK = "__debezium_unavailable_value"
+_BYTES, _UUID = _MARK.encode(), "b68a35a7-17ad-35b3-af2a-ae46edb4545a"
+UNAVAILABLE_TEXTS = (_MARK, f'"{_MARK}"', b64encode(_BYTES).decode(), f'{{"{_MARK}":"{_MARK}"}}')
+"""What Debezium sends for an unchanged large value of PostgreSQL: for text, also as JSON text, for
+bytes without a schema, and for hstore."""
+UNAVAILABLE = (
+    *UNAVAILABLE_TEXTS,
+    f"\\x{_BYTES.hex()}",
+    *([it] for it in (_MARK, _BYTES, _UUID, UUID(_UUID), (_MARK, _MARK))),
+    [*_BYTES],
 )
-"""What Debezium sends for an unchanged large value of PostgreSQL, by the column's type."""
+"""These too, and its forms for arrays and maps, both in JSON and in Arrow."""
 _RAW = secrets.token_hex(16)
 """Surrounds an exact number while it is a string, because `json` cannot write a Decimal."""
 _ENCODER = json.JSONEncoder(
@@ -76,5 +80,5 @@ def change_of(document: dict[str, Any]) -> tuple[int, Any]:
         raise ValueError("the change has no row in `after`: let the connector send whole rows")
     known = before.items() if isinstance(before, dict) else ()
     return PUT, row | {
-        name: it for name, it in known if row.get(name) in _UNAVAILABLE and it is not None
+        name: it for name, it in known if row.get(name) in UNAVAILABLE and it is not None
     }

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyiceberg import types as t
 
-from holdfast.errors import FailedPrecondition, HoldfastError
+from holdfast.errors import HoldfastError
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.changes import (
     MAY_BE_CHANGE,
@@ -21,11 +21,13 @@ from holdfast_gateways.tables.topics.changes import (
     parsed,
     text_of,
 )
+from holdfast_gateways.tables.topics.commits import WORK_S
 from holdfast_gateways.tables.topics.registry import Registry
 from holdfast_gateways.tables.topics.schemas import AvroReader, from_connect, type_of
+from holdfast_kvstore.runtime.randomness import RANDOM
 
-_NO_REGISTRY = "the value has a schema id: set the topic's table_schema_registry"
-_NO_REGISTRY_FOR_KEYS = "its keys and values have schema ids: set its table_schema_registry"
+_TEXT_BYTES_MAX = 64 << 20
+_NO_REGISTRY = "set the topic's table_schema_registry"
 _NO_KEY = "the record has no key, which an upserted table needs"
 
 
@@ -33,17 +35,27 @@ class Decoded(NamedTuple):
     """What `decoded` returns. The arrays have one element for each record."""
 
     records: pa.Table
-    """The input, with the errors of what cannot be read. For changes, the keys are canonical."""
+    """The first records, with the errors of what cannot be read. Changes have canonical keys."""
     texts: pa.Array
     """JSON text, or the value itself if it needs no decoding. Null if there is no row to parse."""
     types: list[t.StructType]
     """The types that the values' schemas give. Their field ids mean nothing."""
     actions: pa.Array | None
     """For changes, the action of each record, as `marks` defines them."""
+    has_framed_keys: bool | None = None
+    """Whether a key that starts with a zero byte has a frame. None until a row has a key."""
 
 
-def decoded(records: pa.Table, registry: Registry | None, as_changes: bool) -> Decoded:
-    """Decodes records. Raises HoldfastError if the registry fails, so that the table waits."""
+def decoded(
+    records: pa.Table,
+    registry: Registry | None,
+    as_changes: bool,
+    has_framed_keys: bool | None = None,
+) -> Decoded:
+    """Decodes as many records as its limits on time and memory allow, and at least one.
+
+    Raises HoldfastError if the registry fails, so that the table waits.
+    """
     values, errors = _array(records[marks.VALUE]), _array(records[marks.ERROR])
     if errors.null_count < len(errors):
         values = pc.if_else(errors.is_null(), values, None)
@@ -54,39 +66,44 @@ def decoded(records: pa.Table, registry: Registry | None, as_changes: bool) -> D
     frames = {
         at: (it[:5], it[5:]) for at, it in zeros.items() if registry or (it[5:] and any(it[:5]))
     }
-    if as_changes and frames and not registry:
-        keys = records[marks.KEY].take(list(frames))
-        if pc.any(pc.starts_with(keys, "\0\0")).as_py():
-            raise FailedPrecondition(_NO_REGISTRY_FOR_KEYS)
     if not frames and not as_changes:
         return Decoded(records, values, [], None)
-    decoder, plain = _Decoder(registry, as_changes), {}
+    decoder = _Decoder(registry, as_changes)
     decoder.look_up([frame for frame, _ in frames.values()])
     if as_changes:
         plain = _selected(values, pc.match_substring_regex(values, MAY_BE_CHANGE))
-    is_tombstone = pc.and_(values.is_null(), errors.is_null()).to_numpy(zero_copy_only=False)
-    actions = np.where(is_tombstone, marks.DELETE, marks.PUT).astype(np.int8)
+        frames = {at: (b"", it) for at, it in plain.items()} | frames
+    actions = np.where(values.is_null(), marks.DELETE, marks.PUT).astype(np.int8)
     texts: dict[int, bytes | None] = {}
-    reasons: dict[int, str] = {}
-    for at, (frame, data) in ({at: (b"", it) for at, it in plain.items()} | frames).items():
+    reasons = _selected(errors, errors.is_valid())
+    left_bytes, end_s = _TEXT_BYTES_MAX, time.monotonic() + WORK_S
+    for at, (frame, data) in sorted(frames.items()):
+        if texts and (left_bytes < 0 or time.monotonic() > end_s):
+            records, values, errors, actions = (
+                it[:at] for it in (records, values, errors, actions)
+            )
+            reasons = {number: it for number, it in reasons.items() if number < at}
+            break
         try:
             actions[at], texts[at] = decoder.value(frame, data)
         except Exception as error:  # fastavro has no error class of its own for invalid input.
-            texts[at], reasons[at] = (
-                None,
-                _reason(error, frame) if registry or not frame else _NO_REGISTRY,
-            )
+            texts[at], reasons[at] = None, _reason("value", error, frame)
+        left_bytes -= len(texts[at] or b"")
     if as_changes:
-        keys = decoder.keys(_array(records[marks.KEY]))
+        keys, failures, has_frames = decoder.keys(_array(records[marks.KEY]), has_framed_keys)
         records = _with(records, marks.KEY, keys)
-        for at in _selected(keys, keys.is_null()):
-            if actions[at] not in (marks.TRUNCATE, marks.SKIP):
-                actions[at], texts[at] = marks.KEEP, None
-                reasons[at] = errors[at].as_py() or _NO_KEY
-    records = _with(records, marks.ERROR, _replaced(errors, reasons))
-    types = list(decoder.types.values())
+        needs_key = np.isin(actions, (marks.PUT, marks.DELETE))
+        for at, reason in (
+            {at: it for at, it in failures.items() if needs_key[at]} | reasons
+        ).items():
+            actions[at], texts[at], reasons[at] = marks.KEEP, None, marks.UNAPPLIED + reason
+        has_framed_keys = has_frames if marks.PUT in actions else has_framed_keys
     return Decoded(
-        records, _replaced(values, texts), types, pa.array(actions) if as_changes else None
+        _with(records, marks.ERROR, _replaced(errors, reasons)),
+        _replaced(values, texts),
+        list(decoder.types.values()),
+        pa.array(actions) if as_changes else None,
+        has_framed_keys,
     )
 
 
@@ -99,8 +116,10 @@ class _Decoder:
         self.types: dict[int, t.StructType] = {}
 
     def look_up(self, frames: list[bytes]) -> None:
-        """Fetches the most frequent schemas first, because the time for unknown ids is limited."""
-        for frame, _ in Counter(frames).most_common():
+        """Fetches the most frequent schemas first, and equally frequent ones in random order,
+        because the time for unknown ids is limited."""
+        counts = Counter(frames)
+        for frame in sorted(counts, key=lambda it: (-counts[it], RANDOM.random())):
             try:
                 if frame not in self._readers:
                     self._readers[frame] = self._reader(frame)
@@ -110,7 +129,9 @@ class _Decoder:
                 self._readers[frame] = f"the schema cannot be used: {error}"
 
     def _reader(self, frame: bytes) -> AvroReader | str | None:
-        if not self._registry or len(frame) < 5 or not 0 < int.from_bytes(frame) < 1 << 31:
+        if not self._registry:
+            return _NO_REGISTRY
+        if len(frame) < 5 or not 0 < int.from_bytes(frame) < 1 << 31:
             return "it starts with no valid schema id"
         schemas = self._registry.schemas(int.from_bytes(frame))
         if (kind := schemas[-1][0]) == "AVRO":
@@ -151,24 +172,39 @@ class _Decoder:
             self.types[id(kind)] = kind
         return action, text_of(document) if action == marks.PUT else None
 
-    def keys(self, keys: pa.Array) -> pa.Array:
-        """Returns keys without frames and wrappers. Others stay, because any bytes can be a key."""
-        found = _selected(keys, pc.match_substring_regex(keys, r'^\x00|"payload"\s*:'))
-        frames = {it: b"" if it[0] else it[:5] for it in found.values()}
+    def keys(
+        self, keys: pa.Array, has_frames: bool | None
+    ) -> tuple[pa.Array, dict[int, str], bool]:
+        """Returns keys without frames and wrappers, why some are unusable, and `has_frames`.
+
+        Any bytes can be a key, and a table must treat each the same way for good. So its first keys
+        decide: they have frames if some start with a zero byte, and all of those can be read.
+        """
+        pattern = r'"payload"\s*:' + r"|^\x00" * (has_frames is not False)
+        found = _selected(keys, pc.match_substring_regex(keys, pattern))
+        frames = {it: b"" if it[0] or has_frames is False else it[:5] for it in found.values()}
         self.look_up(list(frames.values()))
-        texts = {}
+        texts: dict[bytes, bytes | None] = {}
+        reasons: dict[bytes, str] = {}
         for key, frame in frames.items():
-            with suppress(Exception):
+            try:
                 if frame or is_wrapped(parsed(key)):
                     document, _ = self._document(frame, key[len(frame) :])
                     texts[key] = None if document is None else text_of(document)
-        return _replaced(keys, {at: texts.get(it, it) for at, it in found.items()})
+            except Exception as error:
+                reasons |= {key: _reason("key", error, frame)} if frame else {}
+        if has_frames is None and (reasons or not any(frames.values())):
+            return self.keys(keys, has_frames=False)
+        keys = _replaced(keys, {at: texts.get(it, it) for at, it in found.items()})
+        failures = dict.fromkeys(_selected(keys, keys.is_null()), _NO_KEY)
+        failures |= {at: reasons[it] for at, it in found.items() if it in reasons}
+        return keys, failures, has_frames is not False
 
 
-def _reason(error: Exception, frame: bytes) -> str:
+def _reason(part: str, error: Exception, frame: bytes) -> str:
     schema = f" with the schema id {int.from_bytes(frame)}" if frame else ""
     why = "it ends too early" if isinstance(error, EOFError) else str(error)
-    return f"the value cannot be read{schema}: {why}"[:500].encode(errors="replace").decode()
+    return f"the {part} cannot be read{schema}: {why}"[:500].encode(errors="replace").decode()
 
 
 def _field_type(kind: Any, name: str) -> Any:

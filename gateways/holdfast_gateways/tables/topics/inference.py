@@ -17,7 +17,7 @@ from pyiceberg.schema import make_compatible_name
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.columns import EXTRA_COLUMN
 from holdfast_gateways.tables.topics.layout import Layout, children, descendants, with_children
-from holdfast_gateways.tables.topics.shapes import BIG_INTEGER, Shape, merged
+from holdfast_gateways.tables.topics.shapes import BIG_INTEGER, JSON_TYPES, Shape, merged
 
 _TOP = 0
 """The id under which the parser reports new top-level fields."""
@@ -50,12 +50,18 @@ def widened(layout: Layout, found: Mapping[int, Shape]) -> Layout:
     return wider
 
 
-def lacking_fields(fields: Sequence[t.NestedField], known: t.StructType) -> dict[int, Shape]:
-    """Returns the fields of a registry's schema that a table lacks, in the form for `widened`."""
+def lacking_fields(layout: Layout, known: t.StructType) -> dict[int, Shape]:
+    """Returns the fields and the logical types of a registry's schema that a table lacks, in the
+    form for `widened`."""
+    fields, may_widen = layout.columns.fields, layout.inferred - layout.json_text
     found: dict[int, Shape] = {}
     pending: list[tuple[int, t.IcebergType, t.IcebergType]] = [(_TOP, t.StructType(*fields), known)]
     while pending:
         field_id, stored, wanted = pending.pop()
+        if field_id in may_widen and stored != t.StringType() and _is_logical(stored, wanted):
+            shape = Shape.of(wanted)
+            if merged([Shape.of(stored), shape]).primitive() != stored:
+                found[field_id] = shape
         by_name = {it.name.lower(): it for it in children(stored)}
         new = {}
         for each in children(wanted) if type(stored) is type(wanted) else ():
@@ -66,6 +72,11 @@ def lacking_fields(fields: Sequence[t.NestedField], known: t.StructType) -> dict
         if new:
             found[field_id] = Shape(fields=new, width=len(children(wanted)))
     return found
+
+
+def _is_logical(*kinds: t.IcebergType) -> bool:
+    """Returns whether one of these types is primitive, but does not follow from JSON values."""
+    return any(it.is_primitive and it not in JSON_TYPES for it in kinds)
 
 
 class _Widening:
@@ -165,7 +176,8 @@ class _Widening:
                 kind = t.MapType(key_id, t.StringType(), value.field_id, value.field_type, False)
         if kind is None:
             self._json_text.add(field_id)
-        if kind is None or not kind.is_primitive or kind not in shape.kinds:
+        # A registry's decimals come as strings, which an inferred column of integers must not take.
+        if kind != BIG_INTEGER or kind not in shape.kinds:
             self._inferred.add(field_id)
         return t.NestedField(field_id, name, t.StringType() if kind is None else kind)
 

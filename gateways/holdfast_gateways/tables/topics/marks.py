@@ -21,7 +21,11 @@ WRITTEN_FOR = "holdfast.topic"
 """The summary key that names the topic whose pass has committed a snapshot."""
 
 PUT, DELETE, TRUNCATE, KEEP, SKIP = range(5)
-"""What a record does to an upserted table. KEEP adds a row without a key, and SKIP does nothing."""
+"""What a record does to an upserted table. KEEP only adds an error row, and SKIP does nothing."""
+UNAPPLIED = "the change was not applied: "
+"""The start of such a row's error. It is not the row of its key, and nothing replaces it."""
+HAS_FRAMED_KEYS, HAS_MARKERS = "has-framed-keys", "has-markers"
+"""Notes in the offsets' property. The second says that records have relied on earlier values."""
 
 _OFFSETS = re.compile(r"holdfast\.topic\.(.+)\.offsets")
 

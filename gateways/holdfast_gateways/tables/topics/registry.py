@@ -128,7 +128,9 @@ class Registry:
             raise ValueError("it is larger than 4 MiB")
         if status == 404 and document.get("error_code") in _NOT_FOUND:
             raise ValueError(f"the registry does not have {path}")
-        raise Unavailable(f"the schema registry {self._url} sent no schema (HTTP status {status})")
+        raise Unavailable(
+            f"the schema registry {self._url} did not send {path} (HTTP status {status})"
+        )
 
     def _get(self, path: str) -> tuple[int, bytes]:
         url = urlsplit(self._url)

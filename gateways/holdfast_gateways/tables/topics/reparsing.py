@@ -1,4 +1,8 @@
-"""Parses the error rows of a table again, from the bytes that they have kept."""
+"""Parses the error rows of a table again, from the bytes that they have kept.
+
+A change that an upserted table has not applied cannot be applied out of order. Its row is removed
+and the offsets go back to it, so that the following passes apply it and all later records again.
+"""
 
 from __future__ import annotations
 
@@ -10,24 +14,27 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import FileScanTask
+from pyiceberg.table import update as u
 from pyiceberg.table.snapshots import Operation
 
+from holdfast import TopicInfo
 from holdfast_gateways.tables.data_files import write_data_files
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics import marks
-from holdfast_gateways.tables.topics.columns import OWN_COLUMNS, RECORD_SCHEMA
+from holdfast_gateways.tables.topics.columns import RECORD_SCHEMA
 from holdfast_gateways.tables.topics.commits import WORK_S, Target, UnfinishedError, with_layout
 from holdfast_gateways.tables.topics.conversion import Conversion
-from holdfast_gateways.tables.topics.decoding import Decoded, decoded
+from holdfast_gateways.tables.topics.decoding import decoded
 from holdfast_gateways.tables.topics.error_rows import files_with_values
 from holdfast_gateways.tables.topics.files import BUFFER_BYTES, PassFiles, in_folder, live_rows
 from holdfast_gateways.tables.topics.layout import Layout
+from holdfast_gateways.tables.topics.offsets import StoredOffsets
 from holdfast_gateways.tables.topics.registry import Registry
 from holdfast_gateways.tables.topics.retyping import retype
 from holdfast_gateways.tables.topics.rows import UNWRITABLE, rows_of
 from holdfast_kvstore.runtime.grouping import grouped
 
-_FINAL = f"^(the value is a record batch|{UNWRITABLE})"
+_FINAL = f"^(the value is a record batch|{UNWRITABLE}|{marks.UNAPPLIED})"
 """The errors that parsing cannot correct."""
 
 
@@ -38,16 +45,18 @@ class Reparse:
     """
 
     def __init__(
-        self, target: Target, state: TableState, registry: Registry | None, is_upserted: bool
+        self, target: Target, state: TableState, topic: TopicInfo, registry: Registry | None
     ) -> None:
-        self._target, self._state = target, state
-        self._registry, self._is_upserted = registry, is_upserted
+        self._target, self._state, self._topic = target, state, topic
+        self._registry, self._is_upserted = registry, topic.table_mode == "upsert"
+        self._progress = StoredOffsets(state.metadata, topic)
+        self._offsets = np.array(self._progress.offsets)
         self._stored = self._layout = Layout.of(state.metadata)
 
     def run(self, request_ms: int) -> TableState:
         """Returns the version in which all is done, or raises UnfinishedError."""
-        column, folder = marks.VALUE if self._registry else marks.ERROR, f"reparsed-{request_ms}"
-        state, end_s = self._state, time.monotonic() + WORK_S
+        column = marks.VALUE if self._registry and not self._is_upserted else marks.ERROR
+        state, folder, end_s = self._state, f"reparsed-{request_ms}", time.monotonic() + WORK_S
         tasks = [it for it, _ in files_with_values(state, column)]
         if not (tasks := [it for it in tasks if f"/{folder}/" not in it.file.file_path]):
             return state
@@ -64,8 +73,10 @@ class Reparse:
             if self._stored.replaced_in(self._layout):
                 retype(self._target, self._stored, self._layout)
             else:
-                files = added, removed
-                committed = self._target.commit(state, io, files, Operation.OVERWRITE, self._layout)
+                moved = self._progress.moved_to(self._offsets.tolist()) if self._is_upserted else {}
+                change = (added, removed), Operation.OVERWRITE, self._layout
+                updates = [u.SetPropertiesUpdate(updates=moved)]
+                committed = self._target.commit(state, io, *change, updates, moved)
         if committed is None or len(removed) < len(tasks):
             raise UnfinishedError(f"it parses the error rows of {len(tasks)} files again")
         return committed
@@ -74,41 +85,47 @@ class Reparse:
         """Yields a file's new rows, and stops early if they need wider types."""
         batches = live_rows(self._state, task, self._stored.columns)
         for held in grouped(batches, BUFFER_BYTES, lambda it: it.nbytes):
-            old = pa.concat_batches(held)
-            positions, changes = self._decoded(old)
-            new = self._settled_rows(changes)
-            if self._stored.replaced_in(self._layout):
+            old = self._without_unapplied(pa.concat_batches(held))
+            positions = self._positions(old)
+            new = self._settled_rows(_as_records(old.take(positions)))
+            if self._stored.replaced_in(layout := self._layout):
                 return
-            old = Conversion(self._stored.columns, self._layout.columns, self._layout.json_text).of(
-                old
-            )
-            if rows := _merged(pa.table(old), positions, new, changes.actions):
-                yield rows
+            old = Conversion(self._stored.columns, layout.columns, layout.json_text).of(old)
+            if old:
+                yield _merged(pa.table(old), positions, new)
 
-    def _decoded(self, rows: pa.RecordBatch) -> tuple[pa.Array, Decoded]:
-        """Returns the numbers of the rows to parse, and their records."""
+    def _without_unapplied(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        """Removes the unapplied changes that the topic still has, and moves the offsets back."""
+        is_own = pc.equal(rows[marks.TOPIC], self._topic.name)
+        is_unapplied = pc.and_(is_own, pc.starts_with(rows[marks.ERROR], marks.UNAPPLIED))
+        stays = np.ones(len(rows), bool)
+        for at in pc.indices_nonzero(is_unapplied).to_pylist():
+            partition, offset = (rows[it][at].as_py() for it in (marks.PARTITION, marks.OFFSET))
+            if partition in range(self._topic.partitions) and offset is not None:
+                kept = self._topic.ranges[partition]
+                if kept.start_offset <= offset < kept.end_offset:
+                    stays[at], self._offsets[partition] = (
+                        False,
+                        min(offset, self._offsets[partition]),
+                    )
+        return rows.filter(stays)
+
+    def _positions(self, rows: pa.RecordBatch) -> pa.Array:
+        """Returns the numbers of the rows to parse."""
         errors, values = rows[marks.ERROR], rows[marks.VALUE]
         is_curable = pc.invert(pc.match_substring_regex(errors, _FINAL))
         # Release 0.4.0 kept framed values without an error.
         is_framed = pc.and_(pc.starts_with(values, "\0"), _misfits(rows).is_null())
-        is_own = pc.and_(pc.equal(rows[marks.TOPIC], self._target.topic), values.is_valid())
-        is_wanted = pc.and_(is_own, pc.coalesce(is_curable, is_framed))
-        if self._is_upserted:
-            # A key that could not be read when it came may have missed later records and deletes.
-            keys = decoded(_as_records(rows), self._registry, True).records[marks.KEY]
-            is_same = pc.equal(keys.combine_chunks(), rows[marks.KEY])
-            is_wanted = pc.and_(is_wanted, is_same.fill_null(True))
-        positions = pc.indices_nonzero(is_wanted)
-        records = _as_records(rows.take(positions))
-        return positions, decoded(records, self._registry, self._is_upserted)
+        is_own = pc.and_(pc.equal(rows[marks.TOPIC], self._topic.name), values.is_valid())
+        return pc.indices_nonzero(pc.and_(is_own, pc.coalesce(is_curable, is_framed)))
 
-    def _settled_rows(self, changes: Decoded) -> pa.Table:
+    def _settled_rows(self, records: pa.Table) -> pa.Table:
         """Returns the rows of all records, in one layout."""
         parts: list[pa.Table] = []
         start = 0
-        while not parts or start < len(changes.texts):
-            rest = changes._replace(records=changes.records[start:], texts=changes.texts[start:])
-            layout, rows = rows_of(self._layout, rest, BUFFER_BYTES)
+        while not parts or start < len(records):
+            changes = decoded(records[start:], self._registry, self._is_upserted, False)
+            layout, rows = rows_of(self._layout, changes, BUFFER_BYTES)
             if layout != self._layout and parts:
                 parts, start = [], 0
             else:
@@ -129,24 +146,21 @@ def _as_records(rows: pa.RecordBatch) -> pa.Table:
     return records.drop_columns(field.name).append_column(field, pa.nulls(len(rows), field.type))
 
 
-def _merged(
-    old: pa.Table, positions: pa.Array, new: pa.Table, actions: pa.Array | None
-) -> pa.Table:
+def _merged(old: pa.Table, positions: pa.Array, new: pa.Table) -> pa.Table:
     """Gives old rows the values that they lack. A user may have changed the others."""
     at, before = positions.to_numpy(), old.take(positions)
     misfits, columns = _misfits(before).to_pylist(), []
     lacks_all = np.array([it is None for it in misfits], bool)
+    # A value that was read before may be unreadable now, if its registry has changed.
+    is_worse = np.array(pc.and_(new[marks.ERROR].is_valid(), _misfits(new).is_null())) & ~lacks_all
     for name in old.column_names:
         is_null = before[name].is_null().to_numpy()
         is_listed = np.array([name in (it or ()) for it in misfits], bool)
         # A list, struct or map with a misfit is not null, but incomplete.
         is_nested = pa.types.is_nested(old.field(name).type)
         is_new = (is_null & lacks_all) | (is_listed & (is_null | is_nested))
-        is_new |= name in OWN_COLUMNS and name != marks.EXTRA
+        is_new = (is_new | (name in (marks.ERROR, marks.MISFITS, marks.VALUE))) & ~is_worse
         taken = np.arange(len(old))
         taken[at[is_new]] = len(old) + np.flatnonzero(is_new)
         columns.append(pa.chunked_array([*old[name].chunks, *new[name].chunks]).take(taken))
-    stays = np.ones(len(old), bool)
-    if actions is not None:
-        stays[at] = np.isin(actions, (marks.PUT, marks.KEEP))
-    return pa.Table.from_arrays(columns, schema=old.schema).filter(stays)
+    return pa.Table.from_arrays(columns, schema=old.schema)

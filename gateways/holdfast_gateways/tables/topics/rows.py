@@ -18,7 +18,7 @@ from holdfast_gateways.tables.topics.columns import MISFITS_COLUMN, OWN_COLUMNS,
 from holdfast_gateways.tables.topics.decoding import Decoded
 from holdfast_gateways.tables.topics.inference import lacking_fields, widened
 from holdfast_gateways.tables.topics.layout import Layout, children, descendants
-from holdfast_gateways.tables.topics.shapes import Shape
+from holdfast_gateways.tables.topics.shapes import BIG_INTEGER, JSON_TYPES, Shape
 from holdfast_native import split_json
 
 UNWRITABLE = "the value cannot be written"
@@ -66,7 +66,8 @@ def described(
         "json" if number in json_text else "unknown" if number in untyped else name,
         (kind.precision, kind.scale) if isinstance(kind, t.DecimalType) else (0, 0),
         field.required,
-        number in inferred,
+        # A logical type follows the schemas of a registry, and not the values.
+        number in inferred and (not kind.is_primitive or kind in (*JSON_TYPES, BIG_INTEGER)),
         [described(it, json_text, inferred, untyped, f"{path}.") for it in children(kind)],
     )
 
@@ -86,7 +87,7 @@ def rows_of(layout: Layout, decoded: Decoded, bytes_max: int) -> tuple[Layout, p
     """Returns the layout that the records need, and the rows of as many as fit in `bytes_max`."""
     layout = layout.with_columns(RECORD_SCHEMA.fields)
     for known in decoded.types:
-        layout = widened(layout, lacking_fields(layout.columns.fields, known))
+        layout = widened(layout, lacking_fields(layout, known))
     if len(decoded.texts) > _SAMPLE_ROWS:
         layout, _ = _split_all(layout, decoded.texts[:_SAMPLE_ROWS], bytes_max)
     layout, parsed = _split_all(layout, decoded.texts, bytes_max)

@@ -145,8 +145,11 @@ class AvroReader:
             outer = {"type": "record", "name": "_holdfast_value", "fields": [field]}
             self._schema = fastavro.parse_schema(outer, named)
         self.type, self._left_bytes = type_of(self._schema, named), 0
+        self._is_bytes = json.loads(texts[-1]) in ("bytes", {"type": "bytes"})
 
     def read(self, data: bytes) -> Any:
+        if self._is_bytes:  # Confluent's serializers write such a value without its length.
+            return {"value": f"\\x{data.hex()}"}
         stream, self._left_bytes = BytesIO(data), (64 << 10) + 256 * len(data)
         value = fastavro.schemaless_reader(stream, self._schema)
         if stream.tell() < len(data):

@@ -11,7 +11,7 @@ from pyiceberg import types as t
 Kind = str | t.IcebergType
 """The name that the parser gives to a kind of JSON value, "map", or a type that JSON lacks."""
 BIG_INTEGER = t.DecimalType(38, 0)
-_KINDS: dict[t.IcebergType, Kind] = {
+JSON_TYPES: dict[t.IcebergType, Kind] = {
     t.BooleanType(): "boolean",
     # Nothing records whether a long column has integers that a double would round. The rewrite
     # finds them, and then chooses JSON text.
@@ -57,12 +57,15 @@ class Shape:
             return cls({"list"}, element=cls.of(kind.element_type))
         if isinstance(kind, t.MapType):
             return cls({"map"}, element=cls.of(kind.value_type))
-        return cls({_KINDS.get(kind, kind)})
+        return cls({JSON_TYPES.get(kind, kind)})
 
     def primitive(self) -> t.IcebergType | None:
         """Returns the narrowest primitive type that holds all the values, if there is one."""
         if len(self.kinds) == 1 and isinstance(kind := next(iter(self.kinds)), t.IcebergType):
             return kind
+        scales = [it.scale for it in self.kinds if isinstance(it, t.DecimalType)]
+        if scales and len(scales) == len(self.kinds - {"integer", "long", "decimal"}):
+            return t.DecimalType(38, max(scales))
         return next((kind for held, kind in _PRIMITIVES if self.kinds <= held), None)
 
     def typed_fields(self) -> dict[str, Shape]:

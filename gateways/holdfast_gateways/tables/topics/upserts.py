@@ -25,6 +25,7 @@ from holdfast_gateways.tables.own_files import OwnFiles, manifests_of
 from holdfast_gateways.tables.position_deletes import target_of, write_deletes
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics import marks
+from holdfast_gateways.tables.topics.changes import UNAVAILABLE, UNAVAILABLE_TEXTS
 from holdfast_gateways.tables.topics.files import PassFiles
 from holdfast_kvstore.runtime.grouping import grouped
 from holdfast_kvstore.streams.limits import PARTITIONS_MAX
@@ -34,9 +35,8 @@ _DELETED_SHARE_MAX = 0.5
 _COPIED_FILES_MAX, _COPIED_BYTES_MAX = 64, 64 << 20
 """The most that one pass rewrites. Further files get delete files, and are left to compaction."""
 _BUFFER_BYTES = 32 << 20
-_UNCHANGED = pa.array([b"__debezium_unavailable_value", b'"__debezium_unavailable_value"'])
 _TEXTS = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
-_KEY_COLUMNS = [marks.TOPIC, marks.KEY, marks.PARTITION, marks.TIMESTAMP]
+_KEY_COLUMNS = [marks.TOPIC, marks.KEY, marks.PARTITION, marks.TIMESTAMP, marks.ERROR]
 
 
 def upserted(
@@ -51,6 +51,12 @@ def upserted(
     return _Upsert(metadata, io, rows, np.array(actions)).write()
 
 
+def columns_with_markers(rows: pa.Table) -> list[str]:
+    """Returns the columns in which some rows keep the previous value of their key."""
+    names = (it for it in rows.column_names if not it.startswith(marks.PREFIX))
+    return [it for it in names if _is_unchanged(rows[it]).any()]
+
+
 class _Upsert:
     def __init__(
         self, metadata: TableMetadata, io: PassFiles, rows: pa.Table, actions: np.ndarray
@@ -62,8 +68,7 @@ class _Upsert:
         truncations = np.flatnonzero(actions == marks.TRUNCATE)
         self._truncations = {partitions[at]: (at, times[at]) for at in truncations}
         """The index and the time of the last truncation in each partition."""
-        names = [it for it in rows.column_names if not it.startswith(marks.PREFIX)]
-        self._carried = [it for it in names if _is_unchanged(rows[it]).any()]
+        self._carried = columns_with_markers(rows)
 
     def write(self) -> tuple[list[DataFile], set[DataFile]]:
         metadata, snapshot = self._metadata, self._metadata.current_snapshot()
@@ -121,9 +126,9 @@ class _Upsert:
         """Returns the positions and the needed columns of a file's rows with the records' keys."""
         masks, tables = [np.zeros(0, bool)], []
         for table in self._read(task.file, _KEY_COLUMNS):
-            masks.append(
-                self._is_of_topic(table) & np.array(pc.is_in(table[marks.KEY], self._keys))
-            )
+            is_unapplied = pc.starts_with(table[marks.ERROR], marks.UNAPPLIED).fill_null(False)
+            has_key = pc.and_not(pc.is_in(table[marks.KEY], self._keys), is_unapplied)
+            masks.append(self._is_of_topic(table) & np.array(has_key))
             tables.append(table.filter(masks[-1]))
         if not (is_found := np.concatenate(masks)).any():
             return np.zeros(0, int), []
@@ -201,13 +206,15 @@ def _places(table: pa.Table) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _is_unchanged(values: pa.ChunkedArray) -> np.ndarray:
-    """Returns which values are Debezium's marker. For an array, that is its only element."""
-    if pa.types.is_large_list(values.type):
-        is_single = pc.equal(pc.list_value_length(values), 1)
-        return _is_unchanged(pc.list_element(pc.if_else(is_single, values, None), 0))
-    if values.type not in _TEXTS:
-        return np.zeros(len(values), bool)
-    return np.array(pc.is_in(values, _UNCHANGED.cast(values.type)))
+    """Returns which values are Debezium's marker."""
+    if values.type in _TEXTS:
+        return np.array(pc.is_in(values, pa.array(UNAVAILABLE_TEXTS).cast(values.type)))
+    found = np.zeros(len(values), bool)
+    if pa.types.is_map(values.type) or pa.types.is_large_list(values.type):
+        lengths = pc.list_value_length(values.cast(pa.large_list(values.type.field(0))))
+        at = np.flatnonzero(np.isin(lengths, [len(it) for it in UNAVAILABLE if type(it) is list]))
+        found[at] = [it in UNAVAILABLE for it in values.take(at).to_pylist()]
+    return found
 
 
 def _size(rows: pa.Table | pa.RecordBatch) -> int:

@@ -7,7 +7,6 @@ record appears exactly once, even if passes overlap or are cut short.
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -28,16 +27,17 @@ from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.columns import RECORD_SCHEMA, check_schema
 from holdfast_gateways.tables.topics.commits import Target, UnfinishedError, with_layout
-from holdfast_gateways.tables.topics.decoding import decoded
+from holdfast_gateways.tables.topics.decoding import Decoded, decoded
 from holdfast_gateways.tables.topics.error_rows import error_rows
 from holdfast_gateways.tables.topics.files import PassFiles, UnwritableError
 from holdfast_gateways.tables.topics.layout import Layout
+from holdfast_gateways.tables.topics.offsets import StoredOffsets
 from holdfast_gateways.tables.topics.reading import Read, read_records
 from holdfast_gateways.tables.topics.registry import Registry, registry_of
 from holdfast_gateways.tables.topics.reparsing import Reparse
 from holdfast_gateways.tables.topics.retyping import resumed, retype
 from holdfast_gateways.tables.topics.rows import rows_of, without_partition_values
-from holdfast_gateways.tables.topics.upserts import upserted
+from holdfast_gateways.tables.topics.upserts import columns_with_markers, upserted
 from holdfast_gateways.tables.warehouse import Warehouse
 from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_kvstore.streams.settings import table_path
@@ -66,16 +66,16 @@ def write_table(memory_bytes: int, cluster: Cluster, claim: Sequence[Any]) -> Ou
     table = _Table(cluster, topic, registry, min(_ROWS_BYTES_MAX, bytes_max))
     state = table.open()
     check_schema(state.metadata.schema())
-    outcome: Outcome = {"offsets": table.offsets_in(state.metadata), "rows": 0}
+    outcome: Outcome = {"rows": 0}
     try:
         state = resumed(table.target, state)
         if reparse_at_ms:
-            state = Reparse(table.target, state, registry, table.is_upserted).run(reparse_at_ms)
+            state = Reparse(table.target, state, topic, registry).run(reparse_at_ms)
             outcome["reparsed_at_ms"] = reparse_at_ms
         # Read fewer rows after each failure, in case the pass ran out of memory or time.
         state = table.advance(state, max(_ROWS_MIN, _ROWS_MAX >> 2 * failures), outcome)
     except UnfinishedError as unfinished:
-        return outcome | {"activity": str(unfinished)}
+        return outcome | {"activity": str(unfinished), "offsets": table.offsets_in(table.open())}
     errors = error_rows(state)
     return outcome | {"error_rows": errors.rows, "error_example": errors.example}
 
@@ -88,10 +88,7 @@ class _Table:
         self._registry, self._bytes_max = registry, bytes_max
         volume, *name = table_path(topic.table)
         self.target = Target(Warehouse(cluster.volume(volume)), tuple(name), topic.name)
-        self.is_upserted = topic.table_mode == "upsert"
-        self._property = marks.offsets_property(topic.name)
-        self._identity = f"{topic.id}-{topic.created_at_ms}"
-        """Distinguishes this topic from others of the same name, also in other clusters."""
+        self._is_upserted = topic.table_mode == "upsert"
 
     def open(self) -> TableState:
         """Returns the current version, and first creates the table if there is none."""
@@ -106,25 +103,13 @@ class _Table:
             warehouse.create_table(name, RECORD_SCHEMA)
         return warehouse.state_of(name)
 
-    def offsets_in(self, metadata: TableMetadata) -> list[int]:
-        try:
-            stored = json.loads(metadata.properties.get(self._property, "{}"))
-            is_own = stored and stored["id"] == self._identity
-            offsets = [*map(int, stored["offsets"])] if is_own else []
-        except (ValueError, LookupError, TypeError):
-            raise FailedPrecondition(
-                f"the table's property {self._property} is damaged: restore it, or remove it to "
-                "append all of the topic's records again"
-            ) from None
-        if stored and (mode := stored.get("mode", "append")) != self._topic.table_mode:
-            raise FailedPrecondition(
-                f"the table was written with the table_mode {mode}: drop it, or name another table"
-            )
-        return offsets + [0] * (self._topic.partitions - len(offsets))
+    def offsets_in(self, state: TableState) -> list[int]:
+        return StoredOffsets(state.metadata, self._topic).offsets
 
     def advance(self, state: TableState, rows_max: int, outcome: Outcome) -> TableState:
         """Writes the next records, and notes that in `outcome`. Returns the table's new version."""
-        starts, cells = self.offsets_in(state.metadata), len(state.metadata.schema().field_ids)
+        before = StoredOffsets(state.metadata, self._topic)
+        starts, cells = before.offsets, len(state.metadata.schema().field_ids)
         rows_max = min(rows_max, self._bytes_max // (_CELL_BYTES * cells) + 1)
         read = read_records(self._cluster, self._topic, starts, self._bytes_max // 2, rows_max)
         if read.problem:
@@ -132,31 +117,31 @@ class _Table:
         if not read.records:
             outcome["offsets"] = read.offsets
             return state
-        changes = decoded(read.records, self._registry, self.is_upserted)
+        has_framed_keys = before.notes.get(marks.HAS_FRAMED_KEYS)
+        changes = decoded(read.records, self._registry, self._is_upserted, has_framed_keys)
         for _ in range(ATTEMPTS_MAX):
             stored = Layout.of(state.metadata)
             layout, rows = rows_of(stored, changes, self._bytes_max)
             if stored.replaced_in(layout):
                 retype(self.target, stored, layout)
-            elif done := self._store_some(state, layout, rows, changes.actions, read):
+            elif done := self._store_some(state, layout, rows, changes, read):
                 state, outcome["rows"] = done
                 break
-            if self.offsets_in((state := self.open()).metadata) != starts:
+            if self.offsets_in(state := self.open()) != starts:
                 break  # Another pass has written these records.
             check_schema(state.metadata.schema())
-        outcome["offsets"] = self.offsets_in(state.metadata)
+        outcome["offsets"] = self.offsets_in(state)
         return state
 
     def _store_some(
-        self, state: TableState, layout: Layout, rows: pa.Table, actions: Any, read: Read
+        self, state: TableState, layout: Layout, rows: pa.Table, changes: Decoded, read: Read
     ) -> tuple[TableState, int] | None:
         """Stores rows, or else their first half, and so on. Returns the new version and the number
         of rows, or None after a conflict."""
         is_last_try = False
         while True:
             try:
-                some = actions and actions[: len(rows)]
-                done = self._store(state, layout, rows, some, read.offsets_after(len(rows)))
+                done = self._store(state, layout, rows, changes, read.offsets_after(len(rows)))
                 return (done, len(rows)) if done else None
             except UnwritableError as error:
                 if is_last_try:
@@ -168,12 +153,15 @@ class _Table:
                     rows = rows[: len(rows) // 2]
 
     def _store(
-        self, base: TableState, layout: Layout, rows: pa.Table, actions: Any, offsets: list[int]
+        self, base: TableState, layout: Layout, rows: pa.Table, changes: Decoded, offsets: list[int]
     ) -> TableState | None:
         """Commits rows that were read for `base`. Returns None after a conflicting commit."""
-        stored = {"id": self._identity, "offsets": offsets}
-        stored |= {"mode": "upsert"} if self.is_upserted else {}
-        progress = {self._property: json.dumps(stored, separators=(",", ":"))}
+        stored = StoredOffsets(base.metadata, self._topic)
+        if changes.has_framed_keys is not None:
+            stored.notes[marks.HAS_FRAMED_KEYS] = changes.has_framed_keys
+            if marks.HAS_MARKERS not in stored.notes and columns_with_markers(rows):
+                stored.notes[marks.HAS_MARKERS] = True
+        progress = stored.moved_to(offsets)
         state, updates = base, [u.SetPropertiesUpdate(updates=progress)]
         with PassFiles(base.io) as io:
             added: list[DataFile] = []
@@ -181,14 +169,14 @@ class _Table:
             for attempt in range(ATTEMPTS_MAX):
                 metadata = with_layout(state, layout)
                 errors = error_rows(state).plus(rows[marks.ERROR])
-                if self.is_upserted:
+                if changes.actions is not None:
                     io.discard()
-                    added, removed = upserted(metadata, io, rows, actions)
+                    added, removed = upserted(metadata, io, rows, changes.actions[: len(rows)])
                     # A replaced row may have been an error row, so only a count of 0 is certain.
                     facts = progress | ({} if errors.rows else errors.facts())
                 else:
                     added, facts = added or io.write(metadata, rows), errors.facts()
-                operation = Operation.OVERWRITE if self.is_upserted else Operation.APPEND
+                operation = Operation.OVERWRITE if self._is_upserted else Operation.APPEND
                 files = added, removed
                 if done := self.target.commit(state, io, files, operation, layout, updates, facts):
                     return done
@@ -199,5 +187,6 @@ class _Table:
 
     def _basis(self, metadata: TableMetadata) -> tuple[object, ...]:
         """Returns the metadata that a pass depends on. It must not change before the commit."""
-        offsets, spec_id = metadata.properties.get(self._property), metadata.default_spec_id
-        return metadata.table_uuid, metadata.location, Layout.of(metadata), spec_id, offsets
+        offsets = metadata.properties.get(marks.offsets_property(self._topic.name))
+        layout = Layout.of(metadata), metadata.default_spec_id
+        return metadata.table_uuid, metadata.location, layout, offsets
