@@ -90,9 +90,14 @@ def test_invalid_json_is_not_stored(chats, sql, adbc, text):
     assert sql("SELECT status FROM t ORDER BY n") == [("NaN",), ('"ok"',), ("[1]",)]
 
 
-def test_an_export_to_parquet_marks_json_for_other_engines(chats, sql, volume, tmp_path):
+def test_an_export_to_parquet_keeps_json(chats, sql, volume, tmp_path):
     sql(f"COPY (SELECT messages FROM t WHERE n = 1) TO 'holdfast://{volume.name}/out.parquet'")
     (path := tmp_path / "out.parquet").write_bytes(volume.get("out.parquet"))
     with duckdb.connect() as engine:
         [(text,)] = engine.sql(f"SELECT to_json(messages) FROM '{path}'").fetchall()
     assert json.loads(text) == MESSAGES
+    [(text,)] = sql(f"SELECT to_json(messages) FROM 'holdfast://{volume.name}/out.parquet'")
+    assert json.loads(text) == MESSAGES
+    sql(f"COPY (SELECT [{{'content': 'x'}}] AS messages) TO 'holdfast://{volume.name}/o2.parquet'")
+    both = sql(f"SELECT messages[-1].content FROM 'holdfast://{volume.name}/o*.parquet' ORDER BY 1")
+    assert both == [('"Yes?"',), ("x",)]

@@ -110,6 +110,6 @@ def _columns(parquet: pq.ParquetFile, schema: pa.Schema) -> pa.Schema:
     return pa.schema(
         (it.name, plain_type(zoned[it.name], in_microseconds))
         if it.name in zoned and "tz=" not in str(it.type)
-        else (it.name, plain_type(it.type, leaf))
+        else (it.name, plain_type(it.type, leaf, keeps_json=True))
         for it in schema
     )

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 from pyarrow import types
 
 from holdfast.errors import ConditionFailed, InvalidArgument
-from holdfast_gateways.sql.engine.types import plain_type, renamed
+from holdfast_gateways.sql.engine.types import JSON, plain_type, renamed
 from holdfast_gateways.sql.sources.footers import decoded_schema, footers_of, parquet_file
 from holdfast_gateways.sql.sources.hive import Partitions, Texts
 from holdfast_gateways.sql.sources.open_file import OpenFile
@@ -55,7 +55,7 @@ def parquet_source(
     else:
         stored = once_for(files, ("parquet", texts), lambda: _merged_schema(scope, files, texts))
         partitions = Partitions.inferred(files, texts, stored)
-    columns = pa.schema((it.name, plain_type(it.type, _narrowed)) for it in stored)
+    columns = pa.schema((it.name, plain_type(it.type, _narrowed, keeps_json=True)) for it in stored)
     schema = pa.schema([*columns, *partitions.schema])
     unusual = once_for(files, [*map(str, stored)], lambda: _unusual(scope, files, stored))
 
@@ -188,6 +188,8 @@ def widened(one: pa.DataType, other: pa.DataType) -> pa.DataType:
         return one
     if types.is_null(one):
         return other
+    if {one, other} == {JSON, pa.string()}:
+        return pa.string()
     if types.is_struct(one) and types.is_struct(other):
         fields = {field.name: field.type for field in one}
         for field in other:
