@@ -23,7 +23,7 @@ from tests.support.streams.in_process import WithTopics
 def report(flash_cluster, client, run):
     """Creates the topic `fed`, and reports its next pass in the place of a gateway."""
     client.volume("fed-lake", create=True)
-    options = "--table-mode", "upsert", "--table-schema-registry", "http://127.0.0.1:1"
+    options = "--table-mode", "upsert", "--table-registry", "http://127.0.0.1:1"
     run("topic", "create", "fed", "--table", "fed-lake.db.t", *options)
     token = token_from_secret(f"file:{flash_cluster.secret_path}")
 

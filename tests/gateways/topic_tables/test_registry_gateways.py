@@ -40,7 +40,7 @@ def test_avro_values_become_columns_through_an_outage_and_a_schema_change(cluste
     pair.catch_up()
     second, registry.failure = {"n": 2.5, "price": Decimal("19.25")}, (503, {})
     pair.produce(registry.serializer(record("Order", n="double", price=PRICE))(second))
-    assert pair.problem().endswith(f"{registry.url} sent no schema (HTTP status 503)")
+    assert pair.problem().endswith(f"{registry.url} did not send schemas/ids/2 (HTTP status 503)")
     registry.failure = None
     pair.produce(b"\0\0\0\1\0unknown")
     pair.topic.configure(table_interval_ms=101)  # Any change retries at once.

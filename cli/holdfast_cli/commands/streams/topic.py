@@ -55,7 +55,7 @@ _SETTING_OF_OPTION = {
     "table_interval": "table_interval_ms",
     "table_hold": "table_hold_ms",
     "table_mode": "table_mode",
-    "table_schema_registry": "table_schema_registry",
+    "table_registry": "table_schema_registry",
     "function_hold": "function_hold_ms",
 } | {it: it for it in ("partitions", "audit", "cleanup_policy", "timestamp_type", "redundancy")}
 
@@ -173,7 +173,7 @@ def create(
     table_interval: TableInterval = None,
     table_hold: TableHold = None,
     table_mode: TableMode = None,
-    table_schema_registry: TableRegistry = None,
+    table_registry: TableRegistry = None,
     function_hold: FunctionHold = None,
 ) -> None:
     """Create a topic.
@@ -208,7 +208,7 @@ def update(
     table_interval: TableInterval = None,
     table_hold: TableHold = None,
     table_mode: TableMode = None,
-    table_schema_registry: TableRegistry = None,
+    table_registry: TableRegistry = None,
     function_hold: FunctionHold = None,
 ) -> None:
     """Change the settings of a topic. Partitions can only be added.

@@ -77,9 +77,7 @@ def restore(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
                 files = _returned(table, returning, now, writer)
         except StoredMisfitError as misfit:
             if misfit.field_id not in Layout.of(table.metadata).inferred:
-                raise InvalidArgument(
-                    f"{misfit.message}: first widen it with ALTER TABLE"
-                ) from None
+                raise InvalidArgument(f"{misfit}: first widen it with ALTER TABLE") from None
             warehouse = Warehouse(scope.volume(name.volume))
             change_type(warehouse, name.identifier, misfit.field_id, StringType(), is_json=True)
             continue

@@ -14,7 +14,6 @@ from pyiceberg import types as t
 from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.schema import Schema
 
-from holdfast.errors import InvalidArgument
 from holdfast_gateways.tables.topics.arrays import Column, array_of
 from holdfast_gateways.tables.topics.columns import arrow_type
 from holdfast_gateways.tables.topics.layout import children
@@ -27,10 +26,12 @@ _ENCODER = json.JSONEncoder(ensure_ascii=False, default=str)
 _Fields = Sequence[t.NestedField]
 
 
-class StoredMisfitError(InvalidArgument):
+class StoredMisfitError(Exception):
     """A stored value does not fit the new type of its field."""
 
-    field_id = 0
+    def __init__(self, field_id: int, reason: str) -> None:
+        super().__init__(f"a stored value cannot be converted: {reason}")
+        self.field_id = field_id
 
 
 class Conversion:
@@ -112,9 +113,7 @@ class Conversion:
         while objects:
             parsed = split([described(field, self._json_ids)], objects, _PARSED_BYTES_MAX)
             for reason in array_of(parsed.errors, pa.string()).drop_null():
-                error = StoredMisfitError(f"a stored value cannot be converted: {reason}")
-                error.field_id = field.field_id
-                raise error
+                raise StoredMisfitError(field.field_id, reason.as_py())
             chunks.append(array_of(Column._make(parsed.fields.children[0]), arrow_type(field)))
             objects = objects[len(chunks[-1]) :]
         return pa.concat_arrays(chunks)

@@ -22,7 +22,7 @@ from pyiceberg.table import update as u
 from pyiceberg.table.snapshots import Operation
 from pyiceberg.typedef import Identifier
 
-from holdfast.errors import ConditionFailed
+from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.data_files import write_data_files
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
@@ -64,7 +64,11 @@ def change_type(
     old, target = Layout.of(metadata), Target(warehouse, name, marks.topics_of(metadata)[0])
     new = old.with_type(field_id, kind, is_json)
     check_schema(new.columns)
-    if not _Rewrite(target, _Layouts(old, new), math.inf).run():
+    try:
+        is_changed = _Rewrite(target, _Layouts(old, new), math.inf).run()
+    except StoredMisfitError as misfit:
+        raise InvalidArgument(str(misfit)) from None
+    if not is_changed:
         raise ConditionFailed("another writer has changed the table's columns: try again")
 
 
