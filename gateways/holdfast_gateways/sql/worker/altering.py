@@ -55,7 +55,7 @@ def alter_columns(scope: Scope, name: Name, statement: Statement) -> None:
             mark_json(transaction, pa.schema(added))
         new = transaction.table_metadata
         _check_mapping(metadata, new)
-        if any(it.startswith("holdfast.topic.") for it in metadata.properties):
+        if marks.topics_of(metadata):
             check_schema(new.schema())
         with suppress(CommitFailedException):
             transaction.commit_transaction()

@@ -165,7 +165,7 @@ class Query:
         for source, scan in zip(self._sources, scans, strict=True):
             if source.check and self._plan is None:
                 names = names_in(self._statement.sql, source.schema.names)
-                source.check(Scan((), names | {*source.schema.names} - {ERROR}))
+                source.check(Scan((), names | ({*source.schema.names} - {ERROR})))
             elif source.check and scan.columns is not None:  # Otherwise the plan does not read it.
                 source.check(scan)
 

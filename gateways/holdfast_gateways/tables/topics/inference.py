@@ -108,12 +108,12 @@ class _Widening:
     ) -> list[t.NestedField]:
         """Returns the widened fields of a struct, and those new ones that can be added to it."""
         taken, fields = {name for it in old for name in _full_names(it)}, []
-        taken |= self._layout.partition_names if depth == 0 else set()
+        if depth == 0:
+            taken |= self._layout.partition_names
         for before in old:
             after = self._widened(before, depth)
-            if after != before and not _claim(
-                taken, {*_full_names(after)} - {*_full_names(before)}
-            ):
+            new_names = {*_full_names(after)} - {*_full_names(before)} if after != before else set()
+            if not _claim(taken, new_names):
                 is_inferred = before.field_id in self._layout.inferred
                 after = self._new(before.name, Shape({"json"}), depth) if is_inferred else before
             fields.append(after)
@@ -121,7 +121,8 @@ class _Widening:
             is_usable = 0 < len(name.encode()) <= _NAME_BYTES_MAX and not _CONTROL.search(name)
             if is_usable and len(fields) < _COLUMNS_MAX:
                 field = self._new(name, shape, depth)
-                fields += [field] if _claim(taken, {*_full_names(field)}) else []
+                if _claim(taken, {*_full_names(field)}):
+                    fields.append(field)
         return fields
 
     def _widened(self, old: t.NestedField, depth: int) -> t.NestedField:

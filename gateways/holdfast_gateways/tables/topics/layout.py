@@ -62,7 +62,7 @@ class Layout(BaseModel, frozen=True):
         """Returns the updates that give a table this layout."""
         sets = self.inferred, self.json_text, self.untyped
         names = _INFERRED_FIELDS, marks.JSON_FIELDS, _UNTYPED_FIELDS
-        wanted = {name: marks.listed({*it}) for name, it in zip(names, sets, strict=True)}
+        wanted = {name: marks.listed(it) for name, it in zip(names, sets, strict=True)}
         wanted |= {_VARYING_KEYS: "true"} if self.has_varying_keys else {}
         updates: list[u.TableUpdate] = []
         if not wanted.items() <= metadata.properties.items():

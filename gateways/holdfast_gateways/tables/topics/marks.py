@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.snapshots import Snapshot
@@ -24,8 +25,10 @@ PUT, DELETE, TRUNCATE, KEEP, SKIP = range(5)
 """What a record does to an upserted table. KEEP only adds an error row, and SKIP does nothing."""
 UNAPPLIED = "the change was not applied: "
 """The start of such a row's error. It is not the row of its key, and nothing replaces it."""
-HAS_FRAMED_KEYS, HAS_MARKERS = "has-framed-keys", "has-markers"
-"""Notes in the offsets' property. The second says that records have relied on earlier values."""
+HAS_FRAMED_KEYS = "has-framed-keys"
+"""The note in the offsets' property of whether an upserted table reads its keys with a registry."""
+HAS_MARKERS = "has-markers"
+"""The note there that some records have kept the previous value of a field."""
 
 _OFFSETS = re.compile(r"holdfast\.topic\.(.+)\.offsets")
 
@@ -50,6 +53,6 @@ def field_ids(metadata: TableMetadata, name: str) -> set[int]:
     return set(map(int, re.findall("[0-9]{1,10}", metadata.properties.get(name, ""))))
 
 
-def listed(ids: set[int]) -> str:
+def listed(ids: Iterable[int]) -> str:
     """Returns the value of a property that lists these ids."""
     return ",".join(map(str, sorted(ids)))

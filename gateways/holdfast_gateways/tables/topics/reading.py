@@ -33,7 +33,7 @@ class Read(NamedTuple):
     def offsets_after(self, count: int) -> list[int]:
         """Returns the offsets that follow the first `count` records."""
         left = self.records[count:].group_by(marks.PARTITION).aggregate([(marks.OFFSET, "min")])
-        first = dict(zip(*left.to_pydict().values(), strict=True))
+        first = {it[marks.PARTITION]: it[f"{marks.OFFSET}_min"] for it in left.to_pylist()}
         return [first.get(partition, it) for partition, it in enumerate(self.offsets)]
 
 
@@ -45,7 +45,7 @@ def read_records(
     ends = {it.partition: it.end_offset for it in RANDOM.sample(topic.ranges, topic.partitions)}
     ends = {partition: end for partition, end in ends.items() if offsets[partition] < end}
     is_ordered = topic.table_mode == "upsert" and len(ends) > 1
-    groups = [dict([it]) for it in ends.items()] if is_ordered else [dict(ends)]
+    groups = [{it: end} for it, end in ends.items()] if is_ordered else [dict(ends)]
     parts, problem, count = [], None, len(groups)
     for group in groups:
         limits = bytes_max // count, EXPANDED_BYTES_MAX, rows_max // count

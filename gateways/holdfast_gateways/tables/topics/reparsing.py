@@ -35,7 +35,7 @@ from holdfast_gateways.tables.topics.rows import UNWRITABLE, rows_of
 from holdfast_kvstore.runtime.grouping import grouped
 
 _FINAL = f"^(the value is a record batch|{UNWRITABLE}|{marks.UNAPPLIED})"
-"""The errors that parsing cannot correct."""
+"""The errors that parsing the kept bytes cannot correct."""
 
 
 class Reparse:
@@ -50,11 +50,12 @@ class Reparse:
         self._target, self._state, self._topic = target, state, topic
         self._registry, self._is_upserted = registry, topic.table_mode == "upsert"
         self._progress = StoredOffsets(state.metadata, topic)
-        self._offsets = np.array(self._progress.offsets)
+        self._offsets = [*self._progress.offsets]
         self._stored = self._layout = Layout.of(state.metadata)
 
     def run(self, request_ms: int) -> TableState:
         """Returns the version in which all is done, or raises UnfinishedError."""
+        # Framed values of 0.4.0 have no error, so only their kept bytes show them.
         column = marks.VALUE if self._registry and not self._is_upserted else marks.ERROR
         state, folder, end_s = self._state, f"reparsed-{request_ms}", time.monotonic() + WORK_S
         tasks = [it for it, _ in files_with_values(state, column)]
@@ -73,7 +74,7 @@ class Reparse:
             if self._stored.replaced_in(self._layout):
                 retype(self._target, self._stored, self._layout)
             else:
-                moved = self._progress.moved_to(self._offsets.tolist()) if self._is_upserted else {}
+                moved = self._progress.moved_to(self._offsets) if self._is_upserted else {}
                 change = (added, removed), Operation.OVERWRITE, self._layout
                 updates = [u.SetPropertiesUpdate(updates=moved)]
                 committed = self._target.commit(state, io, *change, updates, moved)
@@ -104,10 +105,8 @@ class Reparse:
             if partition in range(self._topic.partitions) and offset is not None:
                 kept = self._topic.ranges[partition]
                 if kept.start_offset <= offset < kept.end_offset:
-                    stays[at], self._offsets[partition] = (
-                        False,
-                        min(offset, self._offsets[partition]),
-                    )
+                    stays[at] = False
+                    self._offsets[partition] = min(offset, self._offsets[partition])
         return rows.filter(stays)
 
     def _positions(self, rows: pa.RecordBatch) -> pa.Array:

@@ -20,13 +20,13 @@ from pyiceberg.table import FileScanTask
 from pyiceberg.table.metadata import TableMetadata
 
 from holdfast.errors import FailedPrecondition
-from holdfast_gateways.tables.corrections import Planner, deleted_positions, read_batches
-from holdfast_gateways.tables.own_files import OwnFiles, manifests_of
+from holdfast_gateways.tables.corrections import deleted_positions, read_batches
+from holdfast_gateways.tables.own_files import OwnFiles
 from holdfast_gateways.tables.position_deletes import target_of, write_deletes
 from holdfast_gateways.tables.table_state import TableState
 from holdfast_gateways.tables.topics import marks
 from holdfast_gateways.tables.topics.changes import UNAVAILABLE, UNAVAILABLE_TEXTS
-from holdfast_gateways.tables.topics.files import PassFiles
+from holdfast_gateways.tables.topics.files import PassFiles, live_files
 from holdfast_kvstore.runtime.grouping import grouped
 from holdfast_kvstore.streams.limits import PARTITIONS_MAX
 
@@ -62,7 +62,8 @@ class _Upsert:
         self, metadata: TableMetadata, io: PassFiles, rows: pa.Table, actions: np.ndarray
     ) -> None:
         self._metadata, self._io, self._rows, self._actions = metadata, io, rows, actions
-        self._own = OwnFiles(TableState(metadata, "", io))
+        self._state = TableState(metadata, "", io)
+        self._own = OwnFiles(self._state)
         self._keys = pc.unique(rows[marks.KEY].filter(np.isin(actions, (marks.PUT, marks.DELETE))))
         partitions, times = _places(rows)
         truncations = np.flatnonzero(actions == marks.TRUNCATE)
@@ -71,9 +72,7 @@ class _Upsert:
         self._carried = columns_with_markers(rows)
 
     def write(self) -> tuple[list[DataFile], set[DataFile]]:
-        metadata, snapshot = self._metadata, self._metadata.current_snapshot()
-        manifests = manifests_of(snapshot, self._io) if snapshot else []
-        tasks = list(Planner(metadata, self._io).plan_files(manifests))
+        metadata, tasks = self._metadata, live_files(self._state)
         found = [self._find(it) for it in tasks]
         new_rows, is_current = self._merge([table for _, tables in found for table in tables])
         added: list[DataFile] = []
