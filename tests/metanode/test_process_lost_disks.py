@@ -26,11 +26,14 @@ def wait_for_tenants(members, member, count):
     wait_until("the member's state", lambda: members.status_of(member).tenants == count)
 
 
-def wait_for_problem(members, member, check):
-    def find():
-        return next((it for it in members.status_of(member).problems if it.check == check), None)
+def wait_for_problem(members, member, check, advice=""):
+    """The advice changes as the member hears from its peers, which may still be starting."""
 
-    return wait_until(check, find)
+    def find():
+        problems = members.status_of(member).problems
+        return next((it for it in problems if it.check == check and advice in it.advice), None)
+
+    return wait_until(f"{check} {advice}", find)
 
 
 def grow(members):
@@ -64,9 +67,8 @@ def test_an_emptied_member_elects_no_outdated_one_and_then_rejoins(tmp_path, los
         shutil.rmtree(emptied.data / lost)
         emptied.start()
         outdated.start()
-        problem = wait_for_problem(members, emptied, "member_empty")
+        problem = wait_for_problem(members, emptied, "member_empty", "waits for a leader")
         assert f"member {emptied.id} has no log" in problem.found
-        assert "waits for a leader" in problem.advice
         assert not members.status_of(outdated).leader_id
         intact.start()
         wait_for_tenants(members, emptied, 1)
@@ -88,7 +90,7 @@ def test_two_emptied_members_form_no_second_cluster(tmp_path):
             shutil.rmtree(member.data)
             member.start()
         for member in emptied:
-            assert intact.address in wait_for_problem(members, member, "member_empty").advice
+            wait_for_problem(members, member, "member_empty", intact.address)
         intact.start()
         wait_for_problem(members, intact, "member_empty_peer")
         assert not any(members.status_of(it).leader_id for it in members.members)
