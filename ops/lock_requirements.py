@@ -12,7 +12,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 LOCK = ROOT / "requirements.lock"
 COMPILER_LOCK = ROOT / "ops" / "compiler.lock"
-LOCKED_EXTRAS = ("dev", "buckets", "streams", "tables", "vectors", "demo")
+LOCKED_EXTRAS = ("dev", "buckets", "mcp", "streams", "tables", "vectors", "demo")
 LOCKED_AT_LOWEST = ("grpcio", "protobuf")
 """Prefixes of the dependencies that engines hold back. Tests run on their lower bounds."""
 

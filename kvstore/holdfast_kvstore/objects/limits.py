@@ -36,7 +36,7 @@ SNAPSHOTS_MAX = 256
 """The maximum number of snapshots of one volume."""
 LAYERS_MAX = 512
 """The limit on the layers below one volume. Each snapshot or clone of a changed volume adds one."""
-MERGED_CHANGES_MAX = 10_000
+MERGED_CHANGES_MAX = 250_000
 """The maximum number of changes in one merge."""
 SELECTED_PATHS_MAX = 1000
 """The maximum number of paths that one diff or merge can select."""

@@ -91,6 +91,9 @@ class Rules:
     """Refuses to change an object behind a symbolic link, or to copy from an unfinished import."""
     revokes_tickets: bool = _since(11)
     """Data nodes learn of revoked keys, and keys and triggers store the API key that made them."""
+    settles_merges: bool = _since(11)
+    """A merge follows moves, keeps units whole, and asks its client about content. A base keeps its
+    data, and follows rollbacks."""
     tracks_error_rows: bool = _since(11)
     """Claims and reports of topics' tables have their new fields, and a report leaves a table
     queued that has become due during its pass."""
@@ -138,6 +141,10 @@ def level_of(command: Command) -> int:
         is_new = command.claim_table.is_new_writer
     elif name == "report_table":
         is_new = any(it.name in NEW_REPORT_FIELDS for it, _ in command.report_table.ListFields())
+    elif name == "merge_volume":
+        is_new = command.merge_volume.request.HasField("options")
+    elif name == "delete_volume":
+        is_new = bool(command.delete_volume.request.if_state)
     elif name == "recovery":
         is_new = command.recovery.accept or command.recovery.is_beside_metadata
     else:

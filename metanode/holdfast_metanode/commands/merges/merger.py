@@ -86,7 +86,7 @@ class Merger:
     def _find_changes(self) -> Iterator[None]:
         step, progress = self._step, self._progress
         self._base.save()
-        layers, is_first = (progress.base_layer, progress.clone_layer), not progress.rename_rounds
+        layers, is_first = (progress.base_layer, progress.source_layer), not progress.rename_rounds
         diff = Diff(step.writer, self._clone.volume, layers, step.selection, finds_renames=is_first)
         counted, guard = 0, DatasetGuard(step)
         for position, change in diff.walk(progress.cursor):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.cluster.sites import not_now
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace import bases, catalog, layers
 from holdfast_metanode.state.namespace.change_log import ChangeLog
 from holdfast_metanode.state.namespace.rows import CHANGE, READ_LEASE, rows_prefix
 from holdfast_metanode.state.namespace.staged_merges import drop_merge
@@ -31,9 +31,9 @@ def check_turn(origin: ns.VolumeRecord, now_ms: int) -> None:
 def begin(change: Change, origin: ns.VolumeRecord, source: ns.VolumeRecord, digest: bytes) -> None:
     """Freezes the clone's state, and creates the layers in which the merge is staged."""
     writer, progress = change.writer, origin.merge
-    progress.digest, progress.clone_layer = digest, layers.freeze(writer, source)
-    progress.clone_position = source.position
-    layers.add_reference(writer, progress.clone_layer, 1)
+    progress.digest, progress.source_layer = digest, layers.freeze(writer, source)
+    progress.source_position = source.position
+    layers.add_reference(writer, progress.source_layer, 1)
     catalog.put_volume(writer, source)
     clone = catalog.get_volume(writer, source.tenant_number, source.name)
     progress.base_layer = layers.create_layer(writer, clone.base_layer)
@@ -43,7 +43,7 @@ def begin(change: Change, origin: ns.VolumeRecord, source: ns.VolumeRecord, dige
     frozen = layers.freeze(writer, origin)
     progress.staged.layer = layers.create_layer(writer, frozen)
     progress.staged.private_rows = layers.create_layer(writer)
-    progress.origin_layer, progress.origin_position = origin.layer, origin.position
+    progress.target_layer, progress.target_position = origin.layer, origin.position
     catalog.put_volume(writer, origin)
     assert isinstance(writer, Ledger), "commands write through the ledger"
     # Charge the new layers to the tenant now. Their owner is found through the volume's record,
@@ -55,7 +55,7 @@ def is_valid(reader: Reader, origin: ns.VolumeRecord) -> bool:
     """Returns whether the origin is unchanged since the merge began. A restore changes it."""
     progress, staged = origin.merge, origin.merge.staged
     return (
-        (origin.layer, origin.position) == (progress.origin_layer, progress.origin_position)
+        (origin.layer, origin.position) == (progress.target_layer, progress.target_position)
         and (origin.redundancy, origin.versioning) == (staged.redundancy, staged.versioning)
         and origin.audit == staged.audit
         and origin.leases == 1
@@ -100,8 +100,8 @@ def switch(
     origin.hidden_changes += staged.hidden_changes
     ChangeLog(writer, origin, change.now_ms).trim(len(changes))
     origin.layer, staged.layer = staged.layer, origin.layer
-    layers.set_base(writer, clone, progress.clone_layer if is_whole else progress.base_layer)
-    clone.base_position = progress.clone_position
+    bases.set_base(writer, clone, progress.source_layer if is_whole else progress.base_layer)
+    clone.base_position = progress.source_position
     catalog.put_volume(writer, clone)
 
 

@@ -48,7 +48,7 @@ class Step:
         usage = meta.VolumeUsage(used_bytes=staged.used_bytes, files=staged.files)
         self._editor = VolumeEditor(writer, staged, usage, volumes.slices, change.now_ms, rules)
         volumes.editors[origin.id] = self._editor
-        self.clone = layers.tree_of(writer, progress.clone_layer, clone)
+        self.clone = layers.tree_of(writer, progress.source_layer, clone)
         self.origin = Origin(self.batch, progress, self.clone)
         self.base = NextBase(self.batch, progress.base_layer, clone)
         self._prefix = rows_prefix(progress.staged.private_rows)

@@ -18,7 +18,7 @@ from holdfast_metanode.commands.volumes.pools import (
 )
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace import bases, catalog, layers
 from holdfast_metanode.state.namespace.staged_merges import drop_merge
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer
@@ -71,7 +71,7 @@ def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
     old layers and correct the tenant's usage."""
     writer = change.writer
     volume.home, volume.is_away = shared.sharing.home, True
-    layers.set_base(writer, volume, 0)
+    bases.set_base(writer, volume, 0)
     drop_merge(writer, volume)
     volume.layer, volume.private_rows = layers.create_layer(writer), layers.create_layer(writer)
     volume.used_bytes = volume.upload_bytes = volume.files = volume.snapshots = 0

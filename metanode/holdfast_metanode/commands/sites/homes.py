@@ -10,7 +10,7 @@ from holdfast_metanode.commands.sites.policies import adopt_rules, bind_diverged
 from holdfast_metanode.commands.volumes.reencode import inherit_change
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace import bases, catalog, layers
 from holdfast_metanode.state.namespace.catalog import update_settings
 from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.uploads import schedule_uploads
@@ -129,7 +129,8 @@ def give_way(
     volume.ClearField("position_held")
     kept.CopyFrom(volume)
     kept.id, kept.home, kept.origin = layers.next_id(writer), "", volume.name
-    kept.origin_id = kept.base_layer = 0
+    kept.origin_id = 0
+    bases.forget_bases(kept)
     kept.ClearField("merge")
     copy = pb.DivergedCopy(number=1, volume=records.wire_id(records.local_site(writer), volume.id))
     kept.name = diverged.name_of(volume.name, copy.number)
@@ -246,5 +247,6 @@ def _localized(record: ns.VolumeRecord, away: ns.VolumeRecord) -> ns.VolumeRecor
     local.redundancy = away.redundancy
     local.spaces[:] = away.spaces
     local.home, local.is_away = "", False
-    local.origin_id = local.base_layer = 0
+    local.origin_id = 0
+    bases.forget_bases(local)
     return local

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import NotEmpty
+from holdfast_kvstore.errors import ConditionFailed, NotEmpty
 from holdfast_kvstore.namespace.tree import ROOT, Tree
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
@@ -13,7 +13,8 @@ from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import is_bound, require_history_right
 from holdfast_metanode.state import key_history, tables, triggers
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace import bases, catalog, layers
+from holdfast_metanode.state.namespace.diff_reads import state_name
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.staged_merges import drop_merge
 from holdfast_metanode.state.sites import diverged
@@ -39,6 +40,8 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         _remove(writer, volume)
         return records.Result(volume=volume)
     require_unleased(change, volume, [DELEGATION])
+    if request.if_state not in ("", state_name(volume)):
+        raise ConditionFailed(f"volume {volume.name!r} was not deleted, because it has changed")
     root = Tree(Rows(writer, layers.stack_of(writer, volume.layer)), volume).inode(ROOT)
     has_versions = volume.versioning and volume.files
     if (root.size or has_versions or volume.snapshots) and not request.force:
@@ -68,6 +71,6 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
 
 def _remove(writer: Writer, volume: ns.VolumeRecord) -> None:
     layers.add_reference(writer, volume.layer, -1)
-    layers.set_base(writer, volume, 0)
+    bases.set_base(writer, volume, 0)
     drop_merge(writer, volume)
     catalog.remove_volume(writer, volume)

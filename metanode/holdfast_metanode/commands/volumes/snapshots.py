@@ -17,7 +17,7 @@ from holdfast_metanode.commands.volumes.requests import (
     store_volume,
 )
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace import bases, catalog, layers
 from holdfast_metanode.state.namespace.change_log import ChangeLog
 from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.layer_index import index_beneath
@@ -64,6 +64,7 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
         files=volume.files,
         position=volume.position,
         versioning=volume.versioning,
+        undone=volume.undone,
     )
     if change.hot.rules.has_site_identities:
         snapshot.revision = volume.revision = volume.revision + 1
@@ -98,7 +99,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     clone.residency.extend(own_rules(writer, source))
     if live is not None and change.hot.rules.supports_merges:
         clone.origin_id, clone.origin_inode_last = live.id, source.inode_last
-        layers.set_base(writer, clone, frozen)
+        bases.set_base(writer, clone, frozen)
     store_volume(change, clone, frozen)
     queue_orphans(writer, clone)
     inherit_change(writer, live or source, clone)
@@ -124,6 +125,8 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
     if change.hot.rules.notes_restores:
         volume.rolled_back_at_ms = change.now_ms
     queue_orphans(writer, volume)
+    if change.hot.rules.settles_merges:
+        bases.note_rollback(volume, snapshot)
     ChangeLog(writer, volume, change.now_ms).append("rollback", source=name)
     if change.hot.rules.tracks_inodes:
         volume.rolled_back_position = volume.position

@@ -212,7 +212,8 @@ def named_by(key: bytes, value: bytes) -> Named:
         return Named(topic.tenant_number, topic.id, [])
     if key.startswith(tables.VOLUMES):
         volume = ns.VolumeRecord.FromString(value)
-        bases = filter(None, [volume.base_layer, volume.merge.base_layer])
+        earlier = (it.layer for it in volume.earlier_bases)
+        bases = filter(None, [volume.base_layer, *earlier, volume.merge.base_layer])
         tops = [*_layers_of(volume, volume.merge.staged), *bases]
         return Named(volume.tenant_number, volume.id, tops)
     replica = sites_pb2.Replica.FromString(value)

@@ -74,6 +74,8 @@ class Diff:
         self._names_read = 0
         self.left_behind: tuple[bytes, bytes] | None = None
         """The old and new path of a rename of which only the old path is selected."""
+        self.skipped: list[bytes] = []
+        """The paths that may differ, and that the selection skips."""
 
     @property
     def work(self) -> int:
@@ -90,6 +92,11 @@ class Diff:
                 pending.pop()
                 continue
             position, pair, rest = step
+            if self._selection.skips(pair.path):
+                if rest is None:
+                    self.skipped += [pair.path] if pair.before or pair.after else []
+                    yield position, None
+                continue
             if rest is None:
                 yield position, self._difference(pair)
             if pair.path.endswith(b"/") and (pair.before or pair.after):

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from holdfast_kvstore.errors import Expired, FailedPrecondition, InvalidArgument
 from holdfast_kvstore.namespace.tree import Node
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.bases import base_of
 from holdfast_metanode.state.namespace.comparison import changed_fields, content_digest
 from holdfast_metanode.state.namespace.diff import Diff
 from holdfast_metanode.state.namespace.layers import tree_of
@@ -65,7 +66,7 @@ def diff_page(
 ) -> int:
     """Compares a state with an earlier one, or with its base. Returns the work done."""
     earlier, later = states
-    layers = clone_of(reader, later).base_layer if earlier is None else earlier.layer, later.layer
+    layers = (earlier or base_of(reader, clone_of(reader, later), later)).layer, later.layer
     diff = Diff(reader, later, layers, selection, finds_renames=not query.ignores_renames)
     if earlier is not None and earlier.name != later.name and not diff.is_related:
         raise InvalidArgument(

@@ -114,9 +114,14 @@ def _remove(writer: Writer, layer: int, record: records.LayerRecord) -> None:
 
 
 def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
-    """Returns whether every volume and snapshot on top of `layer` has replaced or deleted its row
-    `key`, and the number of layers that were searched."""
-    if get_layer(reader, layer).references:
+    """Returns whether every volume, snapshot and base on top of `layer` has replaced or deleted its
+    row `key`, and the number of layers that were searched."""
+    keeps_bases = rules_in(reader).settles_merges
+
+    def is_used(record: records.LayerRecord) -> bool:
+        return bool(record.references or (record.bases and keeps_bases))
+
+    if is_used(get_layer(reader, layer)):
         return False, 1
     searched = 1
     pending = [children_of(reader, layer)]
@@ -128,7 +133,7 @@ def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
         searched += 1
         record = get_layer(reader, child)
         if reader.get(rows_prefix(record.rows) + key) is None:
-            if record.references:
+            if is_used(record):
                 return False, searched
             pending.append(children_of(reader, child))
     return not pending, searched
@@ -137,7 +142,7 @@ def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
 def drop_if_hidden(writer: Writer, slices: Slices, row: records.LayerRow) -> int:
     """Releases the slices of an inode that no volume can see. Returns the work done.
 
-    The inode's attributes stay, because the base of a clone may include it.
+    The inode's attributes stay, because below level 11 the base of a clone may include it.
     """
     record = find_layer(writer, row.layer)
     if record is None:

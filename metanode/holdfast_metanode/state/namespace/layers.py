@@ -131,16 +131,13 @@ def add_reference(writer: Writer, layer: int, change: int) -> None:
         writer.put(tables.u64_key(tables.LAYER_QUEUE, layer), b"")
 
 
-def set_base(writer: Writer, clone: ns.VolumeRecord, layer: int) -> None:
-    """Sets a clone's base layer, or removes it if `layer` is 0. The caller stores the record."""
-    for number, change in ((layer, 1), (clone.base_layer, -1)):
-        if number:
-            record = get_layer(writer, number)
-            record.bases += change
-            put_layer(writer, number, record)
-            if not (record.bases or record.references):
-                writer.put(tables.u64_key(tables.LAYER_QUEUE, number), b"")
-    clone.base_layer = layer
+def add_base(writer: Writer, layer: int, change: int) -> None:
+    """Adds `change` to the number of clones whose base a layer is."""
+    record = get_layer(writer, layer)
+    record.bases += change
+    put_layer(writer, layer, record)
+    if not (record.bases or record.references):
+        writer.put(tables.u64_key(tables.LAYER_QUEUE, layer), b"")
 
 
 def freeze(writer: Writer, volume: ns.VolumeRecord) -> int:

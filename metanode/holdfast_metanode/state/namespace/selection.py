@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile
 
 from holdfast_kvstore.errors import InvalidArgument
@@ -15,9 +15,11 @@ END = b"\0"
 
 
 class Selection:
-    """A set of prefixes, none of which starts with another."""
+    """A set of prefixes, none of which starts with another, without what is skipped."""
 
     def __init__(self, prefixes: Iterable[bytes]) -> None:
+        self.skips: Callable[[bytes], bool] = lambda _: False
+        """Returns whether a path is left out, by itself or through a directory above it."""
         self.prefixes: list[bytes] = []
         for prefix in sorted(prefixes):
             if not (self.prefixes and prefix.startswith(self.prefixes[-1])):
@@ -45,13 +47,20 @@ class Selection:
         own = filter(other._covers, self.prefixes)
         return Selection([*own, *filter(self._covers, other.prefixes)])
 
+    def without_caches(self, names: Iterable[str]) -> Selection:
+        """Returns this selection without the files and directories that have one of `names`."""
+        selection, caches = Selection(self.prefixes), {it.encode() for it in names}
+        selection.skips = lambda path: not caches.isdisjoint(path.split(b"/"))
+        return selection
+
     def includes(self, path: bytes) -> bool:
         """Returns whether a path is selected, by itself or through a directory above it."""
-        return self._covers(path + END)
+        return self._covers(path + END) and not self.skips(path)
 
     def reaches(self, path: bytes) -> bool:
         """Returns whether a path, or anything that lies in it, is selected."""
-        return self.includes(path) or (path.endswith(b"/") and bool(self.stems(path)))
+        is_above = path.endswith(b"/") and bool(self.stems(path)) and not self.skips(path)
+        return is_above or self.includes(path)
 
     def stems(self, directory: bytes) -> list[bytes]:
         """Returns the sorted name prefixes in a directory that lead to selected paths."""

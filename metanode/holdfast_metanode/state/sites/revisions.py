@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 
 from holdfast_metanode.state.levels import rules_in
-from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace import bases, catalog
 from holdfast_metanode.state.namespace.change_log import changed_at_ms, count_changes, next_position
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer
@@ -44,7 +44,8 @@ def visible_part(volume: ns.VolumeRecord) -> ns.VolumeRecord:
 def _replicated_part(volume: ns.VolumeRecord) -> ns.VolumeRecord:
     state = ns.VolumeRecord()
     state.CopyFrom(volume)
-    state.layer = state.base_layer = state.leases = state.delegations = state.hidden_changes = 0
+    state.layer = state.leases = state.delegations = state.hidden_changes = 0
+    bases.forget_bases(state)
     state.ClearField("position_held")
     state.ClearField("merge")
     return state
