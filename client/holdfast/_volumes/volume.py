@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator
 from functools import cached_property, partial
 from typing import Any, Literal, Unpack
 
 from holdfast._kv.space import Space
 from holdfast._memory.region import Region
 from holdfast._meta import metadata_methods as methods
-from holdfast._volumes import differences
 from holdfast._volumes.aio import awaitable
 from holdfast._volumes.batch import VolumeBatch
 from holdfast._volumes.check import check_volume
-from holdfast._volumes.differences import Diff, DiffPage, MergeReport, Side, checked_paths
-from holdfast._volumes.listings import Listings
 from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
 from holdfast._volumes.objects.listing import archived_versions
 from holdfast._volumes.objects.objects import Objects
@@ -23,6 +20,7 @@ from holdfast._volumes.operations import Attributes, write_operation
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.prefetch import Prefetch, PrefetchReport
 from holdfast._volumes.reencoding import set_redundancy
+from holdfast._volumes.review import Review
 from holdfast._volumes.undelete import Select, undelete, unix_ns, wait_for_sweep
 from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
@@ -36,18 +34,15 @@ from holdfast._volumes.values import (
 )
 from holdfast.errors import (
     FailedPrecondition,
-    InvalidArgument,
     NotFound,
-    Unsupported,
 )
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.metadata.calls import Method
-from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name, encode_prefix
 from holdfast_proto import namespace_pb2 as ns
 
 
-class Volume(Listings):
+class Volume(Review):
     """A tree of files, or a read-only snapshot of one. `Cluster.volume` returns it.
 
         volume = cluster.volume("datasets", create=True)
@@ -261,84 +256,6 @@ class Volume(Listings):
         check_volume_name("volume", name)
         request = self._request(name, quota_bytes=quota_bytes, quota_files=quota_files)
         return Volume(self._namespace, self._namespace.change(methods.CLONE_VOLUME, request))
-
-    def diff(
-        self,
-        later: Volume | None = None,
-        *,
-        paths: Sequence[str] | None = None,
-        renames: bool = True,
-    ) -> Diff:
-        """Yields the differences from this state to a `later` one that shares its history.
-
-            for change in clone.diff():
-                print(change.kind, change.path)
-
-        Its duration depends on the size of the difference. Like a listing, it is exact only for
-        what does not change meanwhile. A key with prefixes sees the paths that it may list.
-
-        Args:
-            later: A snapshot, clone or volume. Without it, this clone is compared with its base:
-                its state when it was created or last merged. For that, the key needs the same
-                rights in the origin.
-            paths: The files and directories to compare; by default all.
-            renames: With False, a rename appears as deletions and additions of each path.
-        """
-        fetch = partial(self.diff_page, later, paths=paths, renames=renames)
-        if isinstance(later, Volume):
-            return Diff(fetch, self._reader, later._reader)
-        return Diff(fetch, None, self._reader)
-
-    def diff_page(
-        self,
-        later: Volume | None = None,
-        *,
-        paths: Sequence[str] | None = None,
-        renames: bool = True,
-        token: str | None = None,
-        limit: int = PAGE_MAX,
-    ) -> DiffPage:
-        """Returns one page of `diff`, of up to `limit` differences (at most 1,000)."""
-        check_integer("limit", limit, 1, PAGE_MAX)
-        query = ns.ReadOperation(kind=ns.ReadOperation.DIFF, volume=self._id, limit=limit)
-        query.paths[:], query.ignores_renames = checked_paths(paths), not renames
-        if later is not None:
-            if not isinstance(later, Volume):
-                raise InvalidArgument(f"later must be a Volume, not {type(later).__name__}")
-            if len({*map(self._namespace.router.site_of, (self._id, later._id))}) > 1:
-                raise Unsupported("volumes whose homes are different sites cannot be compared")
-            query.earlier_volume, query.volume = self._id, later._id
-        return differences.read_diff(self._namespace, query, token)
-
-    def merge(
-        self,
-        *,
-        paths: Sequence[str] | None = None,
-        prefer: Side | None = None,
-        reviewed: str | None = None,
-        dry_run: bool = False,
-    ) -> MergeReport:
-        """Applies this clone's changes to its origin, all at once, and copies no data.
-
-            diff = clone.diff()
-            if all(change.path.startswith("results/") for change in diff):
-                clone.merge(reviewed=diff.state)
-
-        The clone stays as it is, and can be merged again. One merge takes up to 10,000 changes.
-
-        Args:
-            paths: The files and directories to merge; by default all. The rest stays in `diff`.
-            prefer: The side that wins each conflict: "clone" or "origin".
-            reviewed: The `state` of a diff. The merge fails if the clone has changed since.
-            dry_run: Change nothing, but return or raise what a merge would.
-
-        Raises:
-            MergeConflict: Both sides have changed a path, and none is preferred.
-            ConditionFailed: The clone is not in the `reviewed` state.
-        """
-        request = ns.MergeRequest(name=self.name, id=self._id, paths=checked_paths(paths))
-        request.is_dry_run = bool(dry_run)
-        return differences.merge(self._namespace, request, prefer, reviewed)
 
     def check(self, progress: Callable[[int, int], None] | None = None) -> CheckReport:
         """Verifies every file's references, and reads all its chunks against their checksums.
