@@ -182,6 +182,8 @@ class VolumeInfo:
     """Whether the cluster encrypts its data at rest. Only `Volume.info` reports it."""
     hides_usage: bool = False
     """Whether the key covers only some paths. Usage, quotas and `snapshots` are then 0."""
+    is_checkpoint: bool = False
+    """Whether a key without `manage` took this snapshot. Such a key can use only those."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -209,6 +211,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         UNFINISHED_IMPORT in record.settings.properties,
         is_encrypted=record.is_encrypted,
         hides_usage=record.hides_usage,
+        is_checkpoint=record.is_checkpoint,
     )
 
 

@@ -34,6 +34,10 @@ VOLUMES_MAX = 100_000
 """The maximum number of volumes of one tenant."""
 SNAPSHOTS_MAX = 256
 """The maximum number of snapshots of one volume."""
+CHECKPOINT_PREFIX = "checkpoint-"
+"""What the name of a snapshot starts with, if a key without `manage` takes it of a clone."""
+CHECKPOINTS_MAX = 64
+"""The maximum number of such snapshots of one clone. The rest is left to the clone's owner."""
 LAYERS_MAX = 512
 """The limit on the layers below one volume. Each snapshot or clone of a changed volume adds one."""
 MERGED_CHANGES_MAX = 250_000

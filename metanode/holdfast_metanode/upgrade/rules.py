@@ -94,6 +94,8 @@ class Rules:
     settles_merges: bool = _since(11)
     """A merge follows moves, keeps units whole, and asks its client about content. A base keeps its
     data, and follows rollbacks."""
+    takes_checkpoints: bool = _since(11)
+    """See `commands.volumes.checkpoints`."""
     tracks_error_rows: bool = _since(11)
     """Claims and reports of topics' tables have their new fields, and a report leaves a table
     queued that has become due during its pass."""

@@ -8,6 +8,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.purges import keep_rules
 from holdfast_metanode.commands.sites.sharing import end_for_deletion
+from holdfast_metanode.commands.volumes.checkpoints import only_checkpoints, require_checkpoint
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import is_bound, require_history_right
@@ -28,10 +29,13 @@ from holdfast_proto import namespace_pb2 as ns
 def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     """Deletes a volume, but not its clones. If it has files or snapshots, `force` is needed."""
     caller, request, writer = change.caller_of(command.principal), command.request, change.writer
-    caller.require_volume(request.name, Action.MANAGE)
+    needs_checkpoint = "@" in request.name and only_checkpoints(change, caller, request.name)
+    caller.require_volume(request.name, None if needs_checkpoint else Action.MANAGE)
     require_history_right(caller, request.name, "delete a volume or snapshot")
     tenant_number = caller.tenant_number
     volume = catalog.get_volume(writer, tenant_number, request.name)
+    if needs_checkpoint:
+        require_checkpoint(caller, volume, "delete")
     if volume.snapshot:
         owner = catalog.get_volume(writer, tenant_number, volume.name)
         require_exclusive(writer, owner, change.now_ms)

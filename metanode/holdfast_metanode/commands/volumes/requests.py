@@ -23,11 +23,13 @@ from holdfast_proto.streams_pb2 import TopicRequest
 _QUOTAS = ("quota_bytes", "quota_files")
 
 
-def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeRecord:
+def managed_volume(
+    change: Change, command: records.VolumeCommand, *, for_checkpoint: bool = False
+) -> ns.VolumeRecord:
     """Returns the volume that the request names, if the caller may change it now."""
     caller, name = change.caller_of(command.principal), command.request.name
     check_volume_name("volume", name)
-    caller.require_volume(name, Action.MANAGE)
+    caller.require_volume(name, None if for_checkpoint else Action.MANAGE)
     volume = catalog.get_volume(change.reader, caller.tenant_number, name, command.request.id)
     before_change(change.writer, volume, change.now_ms)
     return volume

@@ -8,6 +8,7 @@ from holdfast_kvstore.objects.limits import SNAPSHOTS_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
+from holdfast_metanode.commands.volumes import checkpoints
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.reencode import inherit_change
 from holdfast_metanode.commands.volumes.requests import (
@@ -38,10 +39,15 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
 
     The snapshot notes the position of the volume's change log.
     """
-    volume, name, writer = managed_volume(change, command), command.request.target, change.writer
+    caller = change.caller_of(command.principal)
+    name, writer = command.request.target, change.writer
+    is_checkpoint = checkpoints.only_checkpoints(change, caller, command.request.name)
+    volume = managed_volume(change, command, for_checkpoint=is_checkpoint)
     check_volume_name("snapshot", name)
     if catalog.find_volume(writer, volume.tenant_number, f"{volume.name}@{name}"):
         raise AlreadyExists(f"volume {volume.name!r} already has a snapshot {name!r}")
+    if is_checkpoint:
+        checkpoints.check_new_checkpoint(change, caller, volume, name)
     if volume.snapshots >= SNAPSHOTS_MAX:
         raise QuotaExceeded(
             f"volume {volume.name!r} has {SNAPSHOTS_MAX} snapshots, which is the limit: delete one"
@@ -65,6 +71,7 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
         position=volume.position,
         versioning=volume.versioning,
         undone=volume.undone,
+        is_checkpoint=is_checkpoint,
     )
     if change.hot.rules.has_site_identities:
         snapshot.revision = volume.revision = volume.revision + 1
@@ -113,9 +120,14 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
 
     All snapshots are kept, even later ones. The change log is kept, and gets a `rollback` entry.
     """
-    volume, name, writer = managed_volume(change, command), command.request.target, change.writer
-    require_history_right(change.caller_of(command.principal), volume.name, "roll a volume back")
+    caller = change.caller_of(command.principal)
+    name, writer = command.request.target, change.writer
+    needs_checkpoint = checkpoints.only_checkpoints(change, caller, command.request.name)
+    volume = managed_volume(change, command, for_checkpoint=needs_checkpoint)
+    require_history_right(caller, volume.name, "roll a volume back")
     snapshot = catalog.get_volume(writer, volume.tenant_number, f"{volume.name}@{name}")
+    if needs_checkpoint:
+        checkpoints.require_checkpoint(caller, snapshot, "roll back to")
     require_unleased(change, volume)
     usage = catalog.usage_of(writer, volume.tenant_number)
     nbytes, files = snapshot.used_bytes - volume.used_bytes, snapshot.files - volume.files
