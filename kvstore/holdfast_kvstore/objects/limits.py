@@ -39,7 +39,12 @@ CHECKPOINT_PREFIX = "checkpoint-"
 CHECKPOINTS_MAX = 64
 """The maximum number of such snapshots of one clone. The rest is left to the clone's owner."""
 LAYERS_MAX = 512
-"""The limit on the layers below one volume. Each snapshot or clone of a changed volume adds one."""
+"""The limit on the layers below one volume, up to feature level 10. Each snapshot or clone of a
+changed volume adds one."""
+CLONE_LAYERS_MAX = 4096
+"""From level 11 on, a volume with this many layers cannot be cloned once it has changed."""
+RESERVED_LAYERS = 4096
+"""The further layers that snapshots, exports, replication and merges may add."""
 MERGED_CHANGES_MAX = 250_000
 """The maximum number of changes in one merge."""
 SELECTED_PATHS_MAX = 1000

@@ -89,6 +89,8 @@ class Rules:
     notes_backup_disks: bool = _since(11)
     refuses_vain_changes: bool = _since(11)
     """Refuses to change an object behind a symbolic link, or to copy from an unfinished import."""
+    reserves_layers: bool = _since(11)
+    """Clones cannot use up their origin's layers, nor take over the index of its line."""
     revokes_tickets: bool = _since(11)
     """Data nodes learn of revoked keys, and keys and triggers store the API key that made them."""
     settles_merges: bool = _since(11)

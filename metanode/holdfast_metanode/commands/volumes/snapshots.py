@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import AlreadyExists, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.limits import SNAPSHOTS_MAX
+from holdfast_kvstore.objects.limits import RESERVED_LAYERS, SNAPSHOTS_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
@@ -31,6 +31,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 _INDEXED_AT_ONCE = 128
 """The most rows that the snapshot command indexes itself. Garbage collection does the rest."""
+_CHECKPOINT_LAYERS = 256
+"""The part of `RESERVED_LAYERS` that checkpoints may use."""
 
 
 @declare("snapshot_volume")
@@ -53,7 +55,8 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
             f"volume {volume.name!r} has {SNAPSHOTS_MAX} snapshots, which is the limit: delete one"
         )
     require_unleased(change, volume, [DELEGATION])
-    layer = layers.freeze(writer, volume)
+    reserve = _CHECKPOINT_LAYERS if is_checkpoint else RESERVED_LAYERS
+    layer = layers.freeze(writer, volume, reserve)
     layers.add_reference(writer, layer, 1)
     index_beneath(writer, volume.layer, volume.tenant_number, _INDEXED_AT_ONCE)
     snapshot = ns.VolumeRecord(
@@ -97,7 +100,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     require_unleased(change, source, [DELEGATION])
     usage = catalog.usage_of(writer, caller.tenant_number)
     catalog.check_quotas(clone, usage, source.used_bytes, source.files)
-    frozen = layers.freeze(writer, source)
+    frozen = layers.freeze(writer, source, reserve=0)
     catalog.put_volume(writer, source)
     clone.origin, clone.redundancy = request.name, source.redundancy
     clone.spaces.extend(source.spaces)
@@ -108,6 +111,8 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
         clone.origin_id, clone.origin_inode_last = live.id, source.inode_last
         bases.set_base(writer, clone, frozen)
     store_volume(change, clone, frozen)
+    if change.hot.rules.reserves_layers:
+        layers.mark_branch(writer, clone.layer)
     queue_orphans(writer, clone)
     inherit_change(writer, live or source, clone)
     enforce(change, clone)
@@ -134,6 +139,8 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
     catalog.charge(volume, usage, nbytes, files)
     layers.add_reference(writer, volume.layer, -1)
     volume.layer = layers.create_layer(writer, snapshot.layer)
+    if volume.origin_id and change.hot.rules.reserves_layers:
+        layers.mark_branch(writer, volume.layer)  # The snapshot's layer may be the origin's.
     if change.hot.rules.notes_restores:
         volume.rolled_back_at_ms = change.now_ms
     queue_orphans(writer, volume)

@@ -12,6 +12,7 @@ from itertools import islice, takewhile
 
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.ledger import tenant_of_id
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.layers import children_of, find_layer, get_layer, put_layer
 from holdfast_metanode.state.namespace.rows import ancestors, is_indexed, rows_prefix, update_index
 from holdfast_metanode.store.interface import Reader, Writer
@@ -20,6 +21,8 @@ from holdfast_proto import command_pb2 as records
 _LINE_LAYERS_MIN = 3
 """The fewest layers that start a line. A shorter one would not save enough lookups."""
 _LINES_TOLERATED = 2
+_RECOUNTED_EVERY = 64
+"""In a deep stack, only one in this many layers of a line reads all layers beneath it."""
 
 
 def tenant_of_layer(reader: Reader, layer: int) -> int:
@@ -58,21 +61,32 @@ def _join_line(
     """Adds a layer to its parent's line, or starts a new line with it. Returns False if it would
     start one but too few layers are `waiting` to be indexed."""
     parent = get_layer(writer, record.parent)
-    # Normally only the oldest child continues the line, as it is the volume's own next layer. A
-    # clone's layer may do so if a chain of clones has already stacked up too many lines.
-    is_heir = next(children_of(writer, record.parent)) == layer
-    is_heir = is_heir or len(parent.below) > _LINES_TOLERATED
+    # Normally the volume's own next layer continues the line. A clone's layer may do so if a chain
+    # of clones has already stacked up too many lines. The volume then starts a line that is
+    # reserved for it, or each of its clones would cost it another line.
+    is_crowded = len(parent.below) > _LINES_TOLERATED
+    if knows_branches := rules_in(writer).reserves_layers:
+        is_heir = not record.is_branch or (is_crowded and not parent.is_line_reserved)
+    else:
+        is_heir = next(children_of(writer, record.parent)) == layer or is_crowded
     if parent.index and not parent.is_continued and is_heir:
         record.index, parent.is_continued = parent.index, True
+        record.is_line_reserved = parent.is_line_reserved
         put_layer(writer, record.parent, parent)
     elif waiting >= _LINE_LAYERS_MIN:
         # Use only 6 bytes for the line's id, so that the index key of the longest row key from
         # another site still fits the store's limit.
         line = record.rows.to_bytes(6, "big")
         record.index = tables.u32_key(tables.LAYER_INDEX, tenant_number) + line
+        record.is_line_reserved = knows_branches and not record.is_branch
     else:
         return False
     record.unindexed, index = b"", record.index
+    is_recounted = parent.depth < _RECOUNTED_EVERY or not parent.depth % _RECOUNTED_EVERY
+    if knows_branches and index == parent.index and not is_recounted:
+        record.depth = parent.depth + 1
+        record.below.extend(parent.below)
+        return True
     for _, lower in ancestors(writer, record.parent):
         record.depth += 1
         if lower.index != index:

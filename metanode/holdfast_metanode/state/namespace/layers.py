@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_kvstore.namespace.tree import Tree
-from holdfast_kvstore.objects.limits import LAYERS_MAX
+from holdfast_kvstore.objects.limits import CLONE_LAYERS_MAX, LAYERS_MAX, RESERVED_LAYERS
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.rows import (
@@ -24,6 +24,8 @@ from holdfast_metanode.state.namespace.rows import (
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+
+_NO_LAYER = records.LayerRecord()
 
 
 def next_id(writer: Writer) -> int:
@@ -93,12 +95,14 @@ def unshared_layers(reader: Reader, tops: Sequence[int]) -> tuple[list[records.L
 
     A row can differ between `tops` only if it lies in one of the unshared layers.
     """
-    stacks = [dict(ancestors(reader, top)) for top in tops]
-    layers = {number: record for stack in stacks for number, record in stack.items()}
-    shared = [number for number in stacks[0] if all(number in stack for stack in stacks)]
-    for number in shared:
-        del layers[number]
-    return list(layers.values()), shared[0] if shared else 0
+    unshared = []
+    heads = {top: get_layer(reader, top) if top else _NO_LAYER for top in tops}
+    while len(heads) > 1:
+        # `rows` falls down a stack, so no other head rests on the one with the highest.
+        record = heads.pop(max(heads, key=lambda it: heads[it].rows))
+        unshared.append(record)
+        heads[record.parent] = get_layer(reader, record.parent) if record.parent else _NO_LAYER
+    return unshared, next(iter(heads))
 
 
 def create_layer(writer: Writer, parent: int = 0, *, is_imported: bool = False) -> int:
@@ -122,6 +126,13 @@ def queue_for_indexing(writer: Writer, layer: int) -> None:
     writer.put(tables.u64_key(tables.INDEX_QUEUE, layer), b"")
 
 
+def mark_branch(writer: Writer, layer: int) -> None:
+    """Notes that a layer is the first of a clone, or its first after a rollback."""
+    record = get_layer(writer, layer)
+    record.is_branch = True
+    put_layer(writer, layer, record)
+
+
 def add_reference(writer: Writer, layer: int, change: int) -> None:
     """Adds `change` to a layer's references, and queues it for garbage collection at 0."""
     record = get_layer(writer, layer)
@@ -135,22 +146,33 @@ def add_base(writer: Writer, layer: int, change: int) -> None:
     """Adds `change` to the number of clones whose base a layer is."""
     record = get_layer(writer, layer)
     record.bases += change
+    if change > 0 and rules_in(writer).reserves_layers and not any(children_of(writer, layer)):
+        record.is_branch = True  # A merge has built it beside the volume's own next layer.
     put_layer(writer, layer, record)
     if not (record.bases or record.references):
         writer.put(tables.u64_key(tables.LAYER_QUEUE, layer), b"")
 
 
-def freeze(writer: Writer, volume: ns.VolumeRecord) -> int:
+def freeze(writer: Writer, volume: ns.VolumeRecord, reserve: int = RESERVED_LAYERS) -> int:
     """Returns a layer with the present content of `volume` that is never written to again.
 
-    This may change `volume.layer`. Raises QuotaExceeded before it changes anything.
+    This may change `volume.layer`. Raises QuotaExceeded before it changes anything. `reserve`
+    is how many layers the volume may have beyond the limit for clones.
     """
     if volume.snapshot:
         return volume.layer
     frozen, top = volume.layer, get_layer(writer, volume.layer)
     if top.parent and is_empty(writer, frozen):
         return top.parent
-    if len(list(ancestors(writer, frozen))) >= LAYERS_MAX:
+    if rules_in(writer).reserves_layers:
+        if _has_layers(writer, frozen, CLONE_LAYERS_MAX + reserve):
+            raise QuotaExceeded(
+                f"volume {volume.name!r} rests on {CLONE_LAYERS_MAX + reserve} states that its "
+                "clones and snapshots keep, which is the limit: find old clones with `holdfast "
+                "volume list`, and remove them with `holdfast volume delete`, or let them expire "
+                "with `holdfast volume update CLONE --expires-in TIME`"
+            )
+    elif _has_layers(writer, frozen, LAYERS_MAX):
         raise QuotaExceeded(
             f"volume {volume.name!r} rests on {LAYERS_MAX} different snapshots and clone points, "
             "which is the limit: delete some snapshots or clones, or clone an existing snapshot"
@@ -158,3 +180,14 @@ def freeze(writer: Writer, volume: ns.VolumeRecord) -> int:
     volume.layer = create_layer(writer, frozen)
     add_reference(writer, frozen, -1)
     return frozen
+
+
+def _has_layers(reader: Reader, top: int, count: int) -> bool:
+    """Returns whether a stack has at least `count` layers."""
+    for seen, (_, record) in enumerate(ancestors(reader, top), 1):
+        if seen >= count:
+            return True
+        # A stack only shrinks beneath a layer, so the stored depth is an upper bound.
+        if record.depth and seen + record.depth < count:
+            break
+    return False
