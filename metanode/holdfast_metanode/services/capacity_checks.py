@@ -80,13 +80,17 @@ def check_block_fits(cluster_map: ClusterMap, spec: SpaceSpec, loads: Loads) -> 
     )
 
 
+def place_without(cluster_map: ClusterMap, node_id: int) -> Int32Array:
+    """Returns the owners once a node has left. It may take seconds for thousands of nodes."""
+    nodes = [replace(n, weight=0) if n.id == node_id else n for n in placed_on(cluster_map)]
+    return place(nodes, cluster_map.group_count, cluster_map.width, cluster_map.owners)
+
+
 def check_rest_fits(
-    cluster_map: ClusterMap, demand: DurableDemand, node_id: int, loads: Loads
+    cluster_map: ClusterMap, demand: DurableDemand, node_id: int, loads: Loads, planned: Int32Array
 ) -> None:
     """Raises FailedPrecondition if the remaining nodes lack room for the durable data of `node_id`
-    and of the nodes that are already draining."""
-    nodes = [replace(n, weight=0) if n.id == node_id else n for n in placed_on(cluster_map)]
-    planned = place(nodes, cluster_map.group_count, cluster_map.width, cluster_map.owners)
+    and of the nodes that are already draining. `planned` comes from `place_without`."""
     # Nodes do not report their usage per redundancy, so assume the worst case for each node.
     needed: dict[int, int] = {}
     for owners in demand.owner_counts:

@@ -15,7 +15,8 @@ from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.raft.interfaces import RoleStatus
-from holdfast_metanode.services.capacity_checks import check_block_fits, check_rest_fits
+from holdfast_metanode.services import capacity_checks
+from holdfast_metanode.services.capacity_checks import check_block_fits, place_without
 from holdfast_metanode.state.durable_demand import DurableDemand
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -23,6 +24,11 @@ from tests.support.metanode.moving_cluster import MovingCluster
 
 MIB = 1 << 20
 PAIRS = DurableDemand(frozenset({2}), 4096)
+
+
+def check_rest_fits(cluster_map, demand, node_id, loads):
+    planned = place_without(cluster_map, node_id)
+    capacity_checks.check_rest_fits(cluster_map, demand, node_id, loads, planned)
 
 
 def load(used_mib: int, capacity_mib: int = 100, **more: Any) -> meta.NodeLoad:

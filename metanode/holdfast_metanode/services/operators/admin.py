@@ -8,7 +8,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Int32Array
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_metanode.audit.call import CALL
@@ -20,7 +20,11 @@ from holdfast_metanode.cluster.membership import add_member, remove_member, tran
 from holdfast_metanode.cluster.rollback import report_rollback
 from holdfast_metanode.commands.tenants.manage import KEYS_MAX
 from holdfast_metanode.services.cache_reports import read_cache_report
-from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
+from holdfast_metanode.services.capacity_checks import (
+    check_rest_fits,
+    place_without,
+    reported_loads,
+)
 from holdfast_metanode.services.hit_rates import hit_rates
 from holdfast_metanode.services.operators import old_keys
 from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance
@@ -38,6 +42,7 @@ from holdfast_metanode.state.access import api_key_id
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
 from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.topology.requirements import placed_on
 from holdfast_metanode.state.view import space_info, tenant_info
 from holdfast_metanode.upgrade.rules import LEVEL_MAX
 from holdfast_proto import accounts_pb2
@@ -57,6 +62,7 @@ class AdminService(AdminServicer):
         self._demand = DurableDemandCache()
         self._taking_out = asyncio.Lock()
         """Serializes drains and maintenance, so that each safety check sees the previous change."""
+        self._placing: tuple[object, asyncio.Future[Int32Array]] | None = None
         self._changing_keys = asyncio.Lock()
         """Serializes changes of API keys, so that audit records name the right revoked keys."""
 
@@ -303,9 +309,23 @@ class AdminService(AdminServicer):
         check_enough_remain(self._member, node_id)
         cluster_map = self._layout()[0]
         if cluster_map.durable and cluster_map.node(node_id).owns:
+            cluster_map, planned = await self._placement_without(node_id)
             loads = await reported_loads(self._member)
-            # Placement may take seconds for thousands of nodes.
-            await asyncio.to_thread(check_rest_fits, *self._layout(), node_id, loads)
+            check_rest_fits(cluster_map, self._layout()[1], node_id, loads, planned)
+
+    async def _placement_without(self, node_id: int) -> tuple[ClusterMap, Int32Array]:
+        """Returns the map, and its owners once a node has left.
+
+        Placement can take longer than a client waits for one attempt. Its retry then joins the
+        running computation, because a second one would only slow both down.
+        """
+        cluster_map = self._layout()[0]
+        nodes = [(it.id, it.weight, it.owns) for it in placed_on(cluster_map)]
+        inputs = node_id, nodes, cluster_map.owners.tobytes()
+        if self._placing is None or self._placing[0] != inputs:
+            work = asyncio.to_thread(place_without, cluster_map, node_id)
+            self._placing = inputs, asyncio.ensure_future(work)
+        return cluster_map, await asyncio.shield(self._placing[1])
 
     def _layout(self) -> tuple[ClusterMap, DurableDemand]:
         with self._member.machine.view() as view:
