@@ -80,7 +80,7 @@ from ._volumes.data.pinned import PinnedFile as PinnedFile
 from ._volumes.differences import Diff as Diff
 from ._volumes.differences import Difference as Difference
 from ._volumes.differences import DiffPage as DiffPage
-from ._volumes.differences import MergeReport as MergeReport
+from ._volumes.merging.run import MergeReport as MergeReport
 from ._volumes.objects.values import LifecycleRule as LifecycleRule
 from ._volumes.open_files import ReadableFile as ReadableFile
 from ._volumes.open_files import WritableFile as WritableFile

@@ -1,47 +1,49 @@
-"""Compares two states of a volume, and merges a clone into its origin."""
+"""Compares two states of a volume."""
 
 from __future__ import annotations
 
 import base64
-import json
-import os
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass, field, replace
-from time import monotonic
-from typing import Literal
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, replace
+from typing import Literal, NamedTuple
 
-from holdfast._meta import metadata_methods as methods
 from holdfast._volumes import patches
 from holdfast._volumes.data.reading import Reader
+from holdfast._volumes.merging.ignores import Ignores
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.operations import only
 from holdfast._volumes.values import Entry, entry_of
-from holdfast.errors import (
-    ConditionFailed,
-    Expired,
-    InvalidArgument,
-    MergeConflict,
-    Unavailable,
-)
+from holdfast.errors import ConditionFailed, Expired, InvalidArgument
 from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.objects.diff_cursors import cursor_after, path_of
 from holdfast_kvstore.objects.limits import SELECTED_PATHS_MAX
 from holdfast_kvstore.objects.names import encode_literal, shortened
-from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 
-Side = Literal["clone", "origin"]
-_SIDES = {
-    None: ns.MergeRequest.NEITHER,
-    "clone": ns.MergeRequest.CLONE,
-    "origin": ns.MergeRequest.ORIGIN,
-}
 _TOKEN_CHARACTERS_MAX = 128 << 10
-_STATE = re.compile(r"[0-9a-f]{1,16}(-[0-9a-f]{1,16}){1,2}")
+_NUMBER = "[0-9a-f]{1,16}"
+_STATE = re.compile(rf"({_NUMBER}(?:-{_NUMBER}){{1,2}})(?:\.({_NUMBER})(?:\.({_NUMBER}))?)?")
 _LINE_BYTES = 32
-_NAMED_CONFLICTS_MAX = 3
-_MERGE_S = 120
-"""How long a merge is retried while it waits behind other merges or is interrupted."""
+
+
+class State(NamedTuple):
+    """What a review has seen. `Diff.state` joins the parts with dots."""
+
+    clone: str
+    origin_position: int
+    patterns: str
+    """A digest of the patterns that have excluded paths, if there are any."""
+
+    @classmethod
+    def parse(cls, text: str) -> State:
+        check_text("reviewed", text)
+        if not (found := _STATE.fullmatch(text)):
+            raise InvalidArgument(f"{shortened(text)} is not the state of a diff")
+        return cls(found[1], int(found[2] or "0", 16), found[3] or "")
+
+    def __str__(self) -> str:
+        return f"{self.clone}.{self.origin_position:x}.{self.patterns}".removesuffix(".")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,14 +78,14 @@ class Diff(Iterator[Difference]):
     """Yields the differences between two states in the order of their paths. See `Volume.diff`."""
 
     def __init__(
-        self, fetch: Callable[..., DiffPage], earlier: Reader | None, later: Reader
+        self, fetch: Callable[..., DiffPage], earlier: Reader, later: Reader, *, is_from_base: bool
     ) -> None:
-        page = fetch()
+        page = fetch(token=None)
         self.state = page.state
-        """Identifies the later state at the start of the comparison. A merge with this as its
-        `reviewed` argument fails if the clone has changed since."""
+        """Identifies the later state, and a clone's origin, at the start of the comparison. It is
+        the `reviewed` argument of a merge."""
         self._differences = _differences(page, fetch)
-        self._earlier, self._later = earlier, later
+        self._earlier, self._later, self._is_from_base = earlier, later, is_from_base
 
     def __next__(self) -> Difference:
         return next(self._differences)
@@ -128,7 +130,7 @@ class Diff(Iterator[Difference]):
         before, after = change.before, change.after
         if any(entry.size > bytes_max for entry in (before, after) if entry):
             raise _TooLargeError
-        old = _content(self._earlier or self._later, before, of_base=self._earlier is None)
+        old = _content(self._earlier, before, of_base=self._is_from_base)
         new = _content(self._later, after, of_base=False)
         if old and new and max(old.count(b"\n"), new.count(b"\n")) > bytes_max // _LINE_BYTES:
             raise _TooLargeError  # The time of a diff grows faster than the number of lines.
@@ -137,16 +139,6 @@ class Diff(Iterator[Difference]):
 
 class _TooLargeError(Exception):
     """A file is too large to be compared line by line."""
-
-
-@dataclass(frozen=True, slots=True)
-class MergeReport:
-    """The outcome of `Volume.merge`."""
-
-    changes: int
-    """The number of changes that were made to the origin."""
-    conflicts: Mapping[str, str] = field(hash=False)
-    """The conflicts that were resolved for the preferred side, as a reason for each path."""
 
 
 def _differences(page: DiffPage, fetch: Callable[..., DiffPage]) -> Iterator[Difference]:
@@ -171,16 +163,39 @@ def checked_paths(paths: object) -> list[str]:
     return list(paths)
 
 
-def read_diff(namespace: Namespace, query: ns.ReadOperation, token: str | None) -> DiffPage:
-    """Returns the page of a diff that follows `token`."""
+def read_diff(
+    namespace: Namespace,
+    query: ns.ReadOperation,
+    token: str | None,
+    ignores: Ignores,
+    exists: Callable[[str], bool],
+    excluded: list[str] | None = None,
+) -> DiffPage:
+    """Returns the page of a diff that follows `token`, and adds what it leaves out to `excluded`.
+
+    `exists` says whether the later state has a path.
+    """
     try:
         query.cursor = base64.b64decode((token or "")[:_TOKEN_CHARACTERS_MAX], b"-_", validate=True)
     except (TypeError, ValueError):
         raise InvalidArgument("the token is not one that a diff returned") from None
     result = namespace.read(query)
-    following = base64.urlsafe_b64encode(result.cursor).decode()
-    differences = [_difference_of(each) for each in result.differences]
-    return DiffPage(differences, following or None, result.state)
+    differences = []
+    for each in result.differences:
+        # A rename counts unless both of its paths are excluded, as a file would vanish otherwise.
+        paths = each.path, *([each.before.path] if each.is_renamed else [])
+        tops = [ignores.excluded(it, exists) for it in paths]
+        if not all(tops):
+            differences.append(_difference_of(each))
+        if tops[0] and excluded is not None:
+            excluded += filter(None, tops)
+    cursor = result.cursor
+    if cursor and (top := ignores.excluded(path_of(cursor), exists)) and top.endswith("/"):
+        cursor = cursor_after(cursor, top)
+    state = result.state
+    if result.HasField("origin_position") or ignores.digest:
+        state = str(State(state, result.origin_position, ignores.digest))
+    return DiffPage(differences, base64.urlsafe_b64encode(cursor).decode() or None, state)
 
 
 def _difference_of(found: ns.PathDifference) -> Difference:
@@ -201,54 +216,3 @@ def _content(reader: Reader, entry: Entry | None, *, of_base: bool) -> bytes:
         if layout.entry.inode.etag != entry.etag:
             raise ConditionFailed(f"{shortened(entry.path)} has changed since it was compared")
         return reader.read_bytes(layout, 0, layout.size)
-
-
-def merge(
-    namespace: Namespace, request: ns.MergeRequest, prefer: Side | None, reviewed: str | None
-) -> MergeReport:
-    """Adds `prefer` and `reviewed` to the request, and runs the merge. Raises MergeConflict."""
-    if prefer not in list(_SIDES):
-        raise InvalidArgument(f"prefer must be 'clone', 'origin' or None, not {prefer!r}")
-    request.prefer = _SIDES[prefer]
-    if reviewed is not None:
-        check_text("reviewed", reviewed)
-        if not _STATE.fullmatch(reviewed):
-            raise InvalidArgument(f"{shortened(reviewed)} is not the state of a diff")
-        request.if_state = reviewed
-    changes, conflicts = _run_merge(namespace, request)
-    if conflicts and prefer is None:
-        named = [f"{shortened(path)} is {conflicts[path]}" for path in conflicts]
-        count = len(conflicts)
-        raise MergeConflict(
-            f"clone {request.name!r} was not merged, because of {count} "
-            f"conflict{'s' * (count > 1)} ({'; '.join(named[:_NAMED_CONFLICTS_MAX])}"
-            f"{'; ...' * (count > _NAMED_CONFLICTS_MAX)}): prefer one side, or merge other paths",
-            conflicts=json.dumps(conflicts),
-        )
-    return MergeReport(changes, conflicts)
-
-
-def _run_merge(namespace: Namespace, request: ns.MergeRequest) -> tuple[int, dict[str, str]]:
-    """Runs a merge step by step. Returns the number of changes, and the conflicts."""
-    end_s = monotonic() + _MERGE_S
-    conflicts: dict[str, str] = {}
-    request.merge_id = os.urandom(16)
-    while True:
-        try:
-            outcome = namespace.change(methods.MERGE_VOLUME, request)
-        except Unavailable as error:  # The merge may have timed out behind other merges.
-            if error.reason is not Reason.NOT_APPLIED or monotonic() > end_s:
-                raise
-            continue
-        conflicts |= {each.path: each.reason for each in outcome.conflicts}
-        if outcome.state == outcome.FINISHED:
-            return outcome.changes, dict(sorted(conflicts.items()))
-        request.is_continued = outcome.state == outcome.UNFINISHED
-        if not request.is_continued:
-            conflicts.clear()
-            if monotonic() > end_s:
-                raise Unavailable(
-                    f"the merge of clone {request.name!r} was interrupted for {_MERGE_S} s, and "
-                    "nothing was changed: try again",
-                    reason=Reason.NOT_APPLIED,
-                )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import IO, Any, Unpack
+from typing import IO, Any, Literal, Unpack
 
 from holdfast._volumes.data.compaction import compact_if_due
 from holdfast._volumes.data.memory import Memory
@@ -39,6 +39,18 @@ class Files:
         self._id = record.id
         self._reader = Reader(namespace, record)
         self._writer = Writer(namespace, record)
+
+    def permitted_prefixes(
+        self, action: Literal["read", "list", "create", "write"]
+    ) -> tuple[str, ...]:
+        """Returns the path prefixes under which this client's key permits `action`.
+
+        The prefix "" stands for every path, and an empty result for no path.
+        """
+        for permitted in self._record.permitted:
+            if action in permitted.actions:
+                return tuple(permitted.prefixes)
+        return ("",)
 
     # ------------------------------------------------------------------------ reading
 

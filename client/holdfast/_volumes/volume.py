@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import cached_property, partial
-from typing import Any, Literal, Unpack
+from typing import Any, Unpack
 
 from holdfast._kv.space import Space
 from holdfast._memory.region import Region
@@ -100,18 +100,6 @@ class Volume(Review):
     def posix(self) -> Posix:
         """The volume's files with POSIX semantics, for mounts: inodes, updates and locks."""
         return Posix(self._reader, self._writer)
-
-    def permitted_prefixes(
-        self, action: Literal["read", "list", "create", "write"]
-    ) -> tuple[str, ...]:
-        """Returns the path prefixes under which this client's key permits `action`.
-
-        The prefix "" stands for every path, and an empty result for no path.
-        """
-        for permitted in self._record.permitted:
-            if action in permitted.actions:
-                return tuple(permitted.prefixes)
-        return ("",)
 
     def allocate(self, nbytes: int) -> Region:
         """Allocates shared memory for `read_into` and `put`. See `Space.allocate`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from itertools import accumulate
 
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.errors import InvalidArgument
@@ -119,3 +120,8 @@ def shortened(text: object) -> str:
     """Quotes a user's text for an error message, without the middle of a long one."""
     quoted = repr(text)
     return quoted if len(quoted) <= 200 else f"{quoted[:120]}...{quoted[-60:]}"
+
+
+def directories_above(path: bytes) -> list[bytes]:
+    """Returns the paths of the directories that lead to `path`, outermost first."""
+    return list(accumulate(name + b"/" for name in path.removesuffix(b"/").split(b"/")[:-1]))

@@ -146,7 +146,7 @@ def level_of(command: Command) -> int:
     elif name == "report_table":
         is_new = any(it.name in NEW_REPORT_FIELDS for it, _ in command.report_table.ListFields())
     elif name == "merge_volume":
-        is_new = command.merge_volume.request.HasField("options")
+        is_new = any(map(command.merge_volume.request.HasField, ("options", "input")))
     elif name == "delete_volume":
         is_new = bool(command.delete_volume.request.if_state)
     elif name == "recovery":

@@ -18,10 +18,13 @@ def item_of(entry, content=b""):
 
 def tree_of(volume):
     """Reads a whole volume through a listing, which shares no code with a diff."""
-    return {
+    tree = {
         entry.path: item_of(entry, volume.get(entry.path) if entry.is_file else b"")
         for entry in volume.list(recursive=True)
     }
+    # A listing omits implicit directories, and a diff only those without a mode of their own.
+    implicit = volume.batch.stat({it for path in tree for it in above(path)} - tree.keys())
+    return tree | {it.path: item_of(it) for it in implicit if it.mode != 0o755}
 
 
 def without_content(tree):
@@ -66,12 +69,29 @@ def with_paths_of(tree, source, paths):
     return kept | {path: source[path] for path in paths if path in source}
 
 
+def _combined(base, ours, theirs):
+    """Returns the item with both sides' changes of content and mode, or raises KeyError."""
+    if theirs in (base, ours):
+        return ours
+    if None in (base, ours, theirs):
+        raise KeyError
+    triples = [[(it.kind, it.etag, it.content), it.mode] for it in (base, ours, theirs)]
+    content, mode = (
+        {old: new, new: new}[other] if new != old else other
+        for old, new, other in zip(*triples, strict=True)
+    )
+    return Item(*content, mode, ours.metadata)
+
+
 def merged(base, clone, origin, changed):
-    """Returns the origin after a merge of the `changed` paths, or None for a conflict."""
-    if any(origin.get(path) not in (base.get(path), clone.get(path)) for path in changed):
+    """Returns the target after a merge of the `changed` paths in which nothing has moved, or None
+    for a conflict. In a pull, `clone` and `origin` change places."""
+    try:
+        items = {it: _combined(base.get(it), clone.get(it), origin.get(it)) for it in changed}
+    except KeyError:
         return None
-    taken = {path for path in changed if origin.get(path) != clone.get(path)}
-    result = with_paths_of(origin, clone, taken)
+    taken = {path for path in changed if origin.get(path) != items[path]}
+    result = with_paths_of(origin, {path: it for path, it in items.items() if it}, taken)
     in_clone, in_result = _with_directories(clone), _with_directories(result)
     kept = _with_directories({it for it in origin if it in result})
     for path in taken - clone.keys():
@@ -87,6 +107,44 @@ def merged(base, clone, origin, changed):
             if new in clone:
                 result[new] = clone[new]
     return result
+
+
+def places(tree):
+    """Returns the paths of each content. No two writes have the same, so it identifies a file."""
+    found = {}
+    for path, item in tree.items():
+        if item.content:
+            found.setdefault(item.content, []).append(path)
+    return found
+
+
+def has_moves(base, later):
+    before = places(base)
+    return any(not {*paths} <= {*before.get(it, paths)} for it, paths in places(later).items())
+
+
+def check_nothing_is_lost_silently(base, source, target, result, named):
+    """Each side's writes, deletions, moves and modes are in the result, unless a path is named."""
+    trees = base, source, target, result
+    located = list(map(places, trees))
+    named = {it.rstrip("/") for it in named}
+    for content in {it for each in located for it in each}:
+        paths = [each.get(content, []) for each in located]
+        related = {it.rstrip("/") for each in paths for path in each for it in (path, *above(path))}
+        if any(len(it) > 1 for it in paths[:3]) or named & related:
+            continue
+        old, ours, theirs, new = paths
+        if ours and theirs and not old:  # Both have it from a pull that a rollback has undone.
+            assert new
+            continue
+        is_expected = bool(ours) if bool(ours) != bool(old) else bool(theirs)
+        assert len(new) == is_expected, (content[:9], paths, named)
+        if not (old and new):
+            continue
+        if ours != old or theirs != old:
+            assert new != old or (ours != old and theirs != old), (content[:9], paths, named)
+        old, ours, theirs, new = (tree[it[0]].mode for tree, it in zip(trees, paths, strict=True))
+        assert new == (theirs if ours == old else ours), (content[:9], paths, named)
 
 
 def _with_directories(paths):

@@ -85,7 +85,7 @@ def test_other_bytes_under_the_same_etag_and_time_are_a_change(in_process, origi
     assert [it.fields for it in before.diff(origin)] == [("content",)]
 
 
-def test_a_base_keeps_no_data_and_a_patch_then_asks_the_origin(in_process, origin):
+def test_a_base_keeps_its_data_until_the_next_merge(in_process, origin):
     origin.put("file", b"first\n" * 300)
     clone = origin.clone("clone")
     clone.put("file", b"second\n" * 300)
@@ -97,11 +97,27 @@ def test_a_base_keeps_no_data_and_a_patch_then_asks_the_origin(in_process, origi
     assert diff.patch(change).count(b"\n-second") == 300
     origin.delete("file")
     in_process.collect_all()
-    assert not in_process.chunks
-    assert b"no longer stored" in diff.patch(change)
+    assert diff.patch(change).count(b"\n-second") == 300
     clone.put("file", b"fourth\n")
     clone.merge(prefer="clone")
     assert origin.get("file") == b"fourth\n"
+    in_process.collect_all()
+    assert not in_process.chunks
+
+
+def test_a_base_that_level_10_has_emptied_is_never_read_as_zeros(dict_transfers):
+    cluster = InProcess(level=10)
+    origin = cluster.volume("origin", create=True)
+    origin.put("file", b"line\n" * 300)
+    clone = origin.clone("clone")
+    clone.put("file", b"clone\n")
+    origin.put("file", bytes(1500))
+    cluster.collect_all()
+    cluster.rig.apply(raise_level=records.RaiseLevel(level=11))
+    diff = clone.diff()
+    assert b"no longer stored" in diff.patch(next(diff))
+    with pytest.raises(holdfast.MergeConflict, match="changed on both sides"):
+        clone.merge()
 
 
 def test_states_that_cannot_be_compared_are_refused(in_process, origin):

@@ -7,8 +7,8 @@ import pytest
 import holdfast
 from holdfast._meta import metadata_methods as methods
 from holdfast_kvstore.objects.extents import layout_digest, unpack
-from holdfast_kvstore.objects.limits import MERGED_CHANGES_MAX
 from holdfast_kvstore.objects.slices import slice_id_of
+from holdfast_metanode.commands.merges import merger
 from holdfast_metanode.state import tables
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -90,6 +90,10 @@ CONFLICTS = {
     ),
     "changed in the clone, and gone from the origin": (
         lambda it: it.put("dir/a", b"1"),
+        lambda it: it.delete("dir/a"),
+    ),
+    "deleted in the clone, and moved in the origin": (
+        lambda it: it.delete("dir/a"),
         lambda it: it.rename("dir", "elsewhere"),
     ),
     "renamed in the clone, and gone from the origin": (
@@ -323,11 +327,20 @@ def test_a_merge_whose_client_has_gone_leaves_nothing_behind(in_process, origin,
     in_process.check_references()
 
 
-@pytest.mark.full
-def test_the_stated_number_of_changes_is_merged_and_one_more_is_refused(origin, clone):
-    clone.batch.put({f"many/{number}": b"" for number in range(MERGED_CHANGES_MAX + 1)})
+def test_one_more_than_the_limit_of_changes_is_refused(origin, clone, monkeypatch):
+    monkeypatch.setattr(merger, "_LIMITS", (20, 80))
+    clone.batch.put({f"many/{number}": b"" for number in range(21)})
     with pytest.raises(holdfast.FailedPrecondition, match="merge it in parts"):
         clone.merge()
     origin.put("writable", b"")
     clone.delete("many/0")
-    assert clone.merge().changes == MERGED_CHANGES_MAX
+    assert clone.merge().changes == 20
+
+
+@pytest.mark.full
+@pytest.mark.timeout(1200)
+def test_a_directory_of_100_000_files_is_merged_and_then_deleted(origin, clone):
+    clone.batch.put({f"many/{number}": b"" for number in range(100_000)})
+    assert clone.merge().changes == 100_000 == sum(1 for _ in origin.list("many/"))
+    clone.delete("many", recursive=True)
+    assert clone.merge().changes == 100_000 and not origin.exists("many")

@@ -167,5 +167,8 @@ def test_the_commands_list_changes_and_conflicts(run, volume):
         "volume", "merge", name, "--prefer", "origin", "--reviewed", found["state"], "--json"
     )
     conflicts = {"both": "changed on both sides"}
-    assert json.loads(merged.stdout) == {"merged": True, "changes": 2, "conflicts": conflicts}
+    rest = {"combined": [], "excluded": [], "notes": {}}
+    assert (
+        json.loads(merged.stdout) == {"merged": True, "changes": 2, "conflicts": conflicts} | rest
+    )
     assert run("volume", "diff", volume.name, name).stdout == "changed\tboth\n"

@@ -3,6 +3,7 @@
 import itertools
 import random
 from contextlib import suppress
+from functools import partial
 
 import pytest
 from hypothesis import settings
@@ -18,7 +19,7 @@ from tests.support.volumes.in_process import InProcess
 
 LONG = "L" * 449
 PATHS = ["a", "b", "c", "a-b", "a/a", "a/b", "a/b/c", "b/a", "b/a/c", "c/é", LONG, f"{LONG}/x"]
-ACTIONS = ["put", "append", "delete"] * 2 + ["chmod", "mkdir", "symlink", "link", "rename"]
+ACTIONS = ["put", "append", "delete"] * 2 + ["chmod", "mkdir", "symlink", "link", *["rename"] * 4]
 picks = st.integers(0, 1 << 16)
 paths = st.sampled_from(PATHS)
 edits = st.integers(0, 1 << 32)
@@ -33,6 +34,9 @@ class Family(RuleBasedStateMachine):
         self.volumes = [self.cluster.volume("origin", create=True)]
         self.snapshots = []
         self.origins, self.bases = {}, {}
+        """For each clone, its origin, and each base with the merges and pulls that led to it."""
+        self.applied = {"origin": frozenset()}
+        """For each volume and snapshot, the merges and pulls into it that no rollback has undone."""
 
     @initialize(first=edits, is_versioned=st.booleans())
     def begin(self, first, is_versioned):
@@ -87,7 +91,7 @@ class Family(RuleBasedStateMachine):
             case "mkdir":
                 volume.mkdir(path)
             case "symlink":
-                volume.symlink("nowhere", path)
+                volume.symlink(f"nowhere-{next(self.numbers)}", path)
             case "link":
                 volume.link(known, path)
             case "rename":
@@ -101,11 +105,13 @@ class Family(RuleBasedStateMachine):
             source = self.pick(which, *self.snapshots)
             self.volumes.append(clone := source.clone(f"clone-{next(self.numbers)}"))
             self.origins[clone.name] = self.cluster.volume(source.name.partition("@")[0])
-            self.bases[clone.name] = tree_of(source)
+            self.bases[clone.name] = [(frozenset(), tree_of(source))]
+            self.applied[clone.name] = frozenset()
 
     @rule(which=picks)
     def snapshot(self, which):
-        self.snapshots.append(self.pick(which).snapshot(f"s{next(self.numbers)}"))
+        self.snapshots.append(snapshot := self.pick(which).snapshot(f"s{next(self.numbers)}"))
+        self.applied[snapshot.name] = self.applied[self.pick(which).name]
 
     @rule(which=picks, rolls_back=st.booleans())
     def drop_snapshot(self, which, rolls_back):
@@ -113,6 +119,7 @@ class Family(RuleBasedStateMachine):
             name, _, snapshot = self.snapshots.pop(which % len(self.snapshots)).name.partition("@")
             if rolls_back:
                 self.cluster.volume(name).rollback(snapshot)
+                self.applied[name] = self.applied[f"{name}@{snapshot}"]
             self.cluster.volume(name).delete_snapshot(snapshot)
 
     @rule(steps=st.sampled_from([1, 3, 100]))
@@ -136,7 +143,7 @@ class Family(RuleBasedStateMachine):
         plain = earlier.diff(later, paths=selected, renames=False)
         assert [it.path for it in plain] == sorted(changed_paths(*trees), key=str.encode)
 
-    @rule(which=picks, seed=edits, selected=st.none(), prefer=st.none())
+    @rule(which=picks, seed=edits, selected=st.none(), prefer=st.none(), is_pull=st.just(False))
     def merge_all(self, **arguments):
         self.merge(**arguments)
 
@@ -144,55 +151,72 @@ class Family(RuleBasedStateMachine):
         which=picks,
         seed=edits,
         selected=selections,
-        prefer=st.sampled_from([None, None, "clone", "origin"]),
+        prefer=st.sampled_from([None, "clone", "origin"]),
+        is_pull=st.booleans(),
     )
-    def merge(self, which, seed, selected, prefer):
+    def merge(self, which, seed, selected, prefer, is_pull):
         clone = self.volumes[1:][which % len(self.volumes[1:])]
-        origin, base = self.origins[clone.name], self.bases[clone.name]
+        origin = self.origins[clone.name]
+        source, target = (origin, clone) if is_pull else (clone, origin)
+        applied = self.applied[clone.name] | self.applied[origin.name]
+        needs, base = next(it for it in reversed(self.bases[clone.name]) if it[0] <= applied)
         for volume in (clone, origin):
             self.change(volume, seed)
-        own, before = tree_of(clone), tree_of(origin)
+        # Each merge changes its target, so that a snapshot is clearly before or after it.
+        source.put(name := f"merge-{next(self.numbers)}", self.content())
+        selected = selected and [*selected, name]
+        run = partial(clone.pull if is_pull else clone.merge, paths=selected)
+        diff = partial(clone.diff, paths=selected, incoming=is_pull)
+        own, before = tree_of(source), tree_of(target)
         changed = {it for it in changed_paths(base, own) if model.is_selected(it, selected)}
-        assert {it.path for it in clone.diff(paths=selected, renames=False)} == changed
-        has_renames = any(it.kind == "renamed" for it in clone.diff(paths=selected))
+        assert {it.path for it in diff(renames=False)} == changed
+        if selected and self.refuses_paths(run, diff, selected, {*base, *own}):
+            return
+        has_moves = any(
+            it.kind == "renamed" for side in (False, True) for it in clone.diff(incoming=side)
+        )
+        has_moves = has_moves or model.has_moves(base, own) or model.has_moves(base, before)
         expected = model.merged(base, own, before, changed)
-        known = {it.rstrip("/") for path in (*base, *own) for it in (path, *model.above(path))}
-        if selected and not known.issuperset(selected):
-            with pytest.raises(holdfast.NotFound):
-                clone.merge(paths=selected)
-            return
-        if selected and self.splits_a_rename(clone, selected):
-            return
-        report = None
-        with suppress(holdfast.MergeConflict):
-            report = clone.merge(paths=selected, prefer=prefer)
-        if report is None:
-            assert before != base and prefer is None
-            assert has_renames or expected is None
-            assert tree_of(origin) == before
-            return
-        after = tree_of(origin)
-        assert tree_of(clone) == own and not list(clone.diff(paths=selected))
-        self.bases[clone.name] = model.with_paths_of(base, own, changed)
-        if not has_renames:
-            assert bool(report.conflicts) == (expected is None)
-        if expected is not None and (before == base or not has_renames):
-            assert after == expected
-        if prefer != "clone":  # Nothing that the origin has written is lost.
-            written = {*before.values()} - {*base.values()} - {*own.values()}
-            assert {it for it in written if it.kind == "file"} <= {*after.values()}
-        if prefer != "origin":  # Nor is anything that the clone has written.
-            old = {*base.values()}
-            assert all(
-                after.get(it) == own[it] for it in changed & own.keys() if own[it] not in old
-            )
-
-    def splits_a_rename(self, clone, selected):
-        """Such a merge is refused. The renames of a whole diff must explain the refusal."""
         try:
-            clone.merge(paths=selected, prefer="origin", dry_run=True)
+            report = run(prefer=prefer)
+        except holdfast.MergeConflict:
+            assert before != base and prefer is None
+            assert has_moves or expected is None
+            assert tree_of(target) == before
+            return
+        after, taken = tree_of(target), model.with_paths_of(base, own, changed)
+        assert tree_of(source) == own and not list(diff())
+        self.applied[target.name] |= {name}
+        self.bases[clone.name].append((needs | {name}, taken))
+        if not has_moves:
+            assert bool(report.conflicts) == (expected is None)
+        if expected is not None and (before == base or not has_moves):
+            assert after == expected and not report.conflicts
+        model.check_nothing_is_lost_silently(base, taken, before, after, report.conflicts)
+        winner = {"clone": clone, "origin": origin, None: None}[prefer]
+        self.check_winner(*map(model.places, (base, taken, before, after)), winner, source)
+
+    def check_winner(self, base, source, target, result, winner, source_volume):
+        """The preferred side loses nothing that it has written. Nor does a target lose a file that
+        the source has only moved."""
+        if winner is not source_volume:
+            assert target.keys() - base.keys() <= result.keys()
+            single = {it for it in base if len(base[it]) == 1}
+            assert target.keys() & source.keys() & single <= result.keys()
+        if winner in (None, source_volume):
+            assert source.keys() - base.keys() <= result.keys()
+
+    def refuses_paths(self, run, diff, selected, paths):
+        """Paths must exist, and must not split a rename. A whole diff must explain the refusal."""
+        known = {it.rstrip("/") for path in paths for it in (path, *model.above(path))}
+        if not known.issuperset(selected):
+            with pytest.raises(holdfast.NotFound):
+                run()
+            return True
+        try:
+            run(prefer="origin", dry_run=True)
         except holdfast.FailedPrecondition:
-            sources = [it.before.path for it in clone.diff() if it.kind == "renamed"]
+            sources = [it.before.path for it in diff(paths=None) if it.kind == "renamed"]
             assert any(
                 model.is_selected(source, selected) or any(it.startswith(source) for it in selected)
                 for source in sources

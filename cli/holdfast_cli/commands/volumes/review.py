@@ -1,18 +1,20 @@
-"""`holdfast volume diff` and `merge`: show a clone's changes, and apply them to its origin."""
+"""`holdfast volume diff`, `merge`, `pull` and `resolve`: review a clone, and combine it with its
+origin."""
 
 from __future__ import annotations
 
 import json
 import shlex
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable
 from dataclasses import asdict
 from enum import StrEnum
-from typing import Annotated
+from functools import partial
+from typing import Annotated, Literal
 
 import typer
 
-from holdfast import Diff, Difference, MergeConflict
+from holdfast import Diff, Difference, MergeConflict, MergeReport
 from holdfast.errors import InvalidArgument
 from holdfast_cli.commands.volumes.names import plain_name
 from holdfast_cli.connection import connection_of
@@ -32,6 +34,7 @@ from holdfast_cli.output.console import (
 app = typer.Typer()
 _STYLES = {"+": "green", "-": "red", "@": "cyan", "d": "bold", "#": "yellow"}
 _WIDTHS = (-7,)
+_NAMED_MAX = 10
 
 Paths = Annotated[
     list[str] | None,
@@ -44,6 +47,19 @@ class _Side(StrEnum):
     ORIGIN = "origin"
 
 
+Exclude = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="Leave out what matches, as in .gitignore. It can be repeated.", metavar="PATTERN"
+    ),
+]
+Prefer = Annotated[_Side | None, typer.Option(help="The side that wins each conflict.")]
+DryRun = Annotated[
+    bool, typer.Option("--dry-run", help="Change nothing, but report what would happen.")
+]
+Clone = Annotated[str, typer.Argument(help="The clone.", callback=plain_name)]
+
+
 @app.command("diff")
 def diff(
     context: typer.Context,
@@ -54,14 +70,18 @@ def diff(
         str | None, typer.Argument(help="The later VOLUME or VOLUME@SNAPSHOT.", callback=plain_name)
     ] = None,
     paths: Paths = None,
+    exclude: Exclude = None,
+    incoming: Annotated[
+        bool, typer.Option("--incoming", help="Show what the clone's origin has changed.")
+    ] = False,
     patch: Annotated[bool, typer.Option("--patch", help="Show text files as git does.")] = False,
     renames: Annotated[bool, typer.Option(help="Name renames, and not their single files.")] = True,
     as_json: AsJson = False,
 ) -> None:
     """Show what a clone has changed, or what differs between two states of a volume.
 
-    With one argument, the clone is compared with its state at its last merge, or at its creation if
-    it was never merged.
+    With one argument, the clone is compared with the last state that it has shared with its origin.
+    Caches, and what its file .holdfastignore names, are left out.
 
     Examples: [bold]holdfast volume diff agent-1 --patch[/], [bold]holdfast volume diff
     datasets@monday datasets[/]
@@ -70,7 +90,9 @@ def diff(
         raise InvalidArgument("pass either --patch or --json")
     with connection_of(context).cluster() as cluster, until_pipe_closes():
         later = None if second is None else cluster.volume(second)
-        found = cluster.volume(first).diff(later, paths=_checked(paths), renames=renames)
+        found = cluster.volume(first).diff(
+            later, paths=_checked(paths), renames=renames, exclude=exclude, incoming=incoming
+        )
         if as_json:
             _print_as_json(found)
             return
@@ -82,9 +104,12 @@ def diff(
             else:
                 print_row((change.kind, _described(change)), _WIDTHS)
         sys.stdout.flush()
-        if second is None and count:
-            options = [*(f"--path={it}" for it in paths or ()), "--reviewed", found.state]
+        if second is None and count and not incoming:
+            options = [f"--path={it}" for it in paths or ()]
+            options += [*(f"--exclude={it}" for it in exclude or ()), "--reviewed", found.state]
             inform(f"{counted(count, 'change')}; to merge this state: {shlex.join(options)}")
+        elif count and incoming:
+            inform(f"{counted(count, 'change')}; to resolve against them: --reviewed {found.state}")
         else:
             inform(counted(count, "change"))
 
@@ -94,40 +119,109 @@ def merge(
     context: typer.Context,
     clone: Annotated[str, typer.Argument(help="CLONE or CLONE@SNAPSHOT.", callback=plain_name)],
     paths: Paths = None,
-    prefer: Annotated[_Side | None, typer.Option(help="The side that wins each conflict.")] = None,
+    exclude: Exclude = None,
+    prefer: Prefer = None,
     reviewed: Annotated[
         str | None,
-        typer.Option(help="Fail unless the clone is as `diff` has seen it.", metavar="STATE"),
+        typer.Option(help="Fail unless both sides are as `diff` has seen them.", metavar="STATE"),
     ] = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Change nothing, but report what would happen.")
+    dry_run: DryRun = False,
+    delete: Annotated[
+        bool, typer.Option("--delete", help="Afterwards delete the clone and its snapshots.")
     ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Apply a clone's changes to its origin, all at once.
 
-    If both have changed a path, the conflicts are listed and nothing changes.
+    Text that both have edited is merged by lines. If there are conflicts, they are listed and
+    nothing changes.
 
-    Examples: [bold]holdfast volume merge agent-1[/],
+    Examples: [bold]holdfast volume merge agent-1 --delete[/],
     [bold]holdfast volume merge agent-1 --path results --prefer clone[/]
     """
     with connection_of(context).cluster() as cluster:
-        try:
-            report = cluster.volume(clone).merge(
-                paths=_checked(paths),
-                prefer=None if prefer is None else "clone" if prefer is _Side.CLONE else "origin",
-                reviewed=reviewed,
-                dry_run=dry_run,
-            )
-        except MergeConflict as error:
-            _print_outcome(False, 0, error.conflicts, as_json)
-            raise
-    _print_outcome(not dry_run, report.changes, report.conflicts, as_json)
+        run = partial(
+            cluster.volume(clone).merge,
+            paths=_checked(paths),
+            exclude=exclude,
+            prefer=_side(prefer),
+            reviewed=reviewed,
+            dry_run=dry_run,
+            delete=delete,
+        )
+        report = _reported(run, dry_run, as_json)
     if not as_json:
-        verb = "would make" if dry_run else "made"
-        won = f", and the {prefer} won {counted(len(report.conflicts), 'conflict')}"
-        changes = counted(report.changes, "change")
-        say(f"the merge of {clone} {verb} {changes} to its origin{won * bool(report.conflicts)}")
+        deleted = ", and deleted the clone" * (delete and not dry_run)
+        made = _made(report, dry_run)
+        say(f"the merge of {clone} {made} to its origin{_won(report, prefer)}{deleted}")
+
+
+@app.command("pull")
+def pull(
+    context: typer.Context,
+    clone: Clone,
+    paths: Paths = None,
+    exclude: Exclude = None,
+    prefer: Prefer = None,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Apply the origin's changes to a clone, all at once.
+
+    It is a merge in the other direction. The clone keeps its own changes.
+
+    Example: [bold]holdfast volume pull agent-1[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        run = partial(
+            cluster.volume(clone).pull,
+            paths=_checked(paths),
+            exclude=exclude,
+            prefer=_side(prefer),
+            dry_run=dry_run,
+        )
+        report = _reported(run, dry_run, as_json)
+    if not as_json:
+        say(f"the pull {_made(report, dry_run)} to {clone}{_won(report, prefer)}")
+
+
+@app.command("resolve")
+def resolve(
+    context: typer.Context,
+    clone: Clone,
+    paths: Annotated[list[str], typer.Argument(help="The paths of the conflicts.")],
+    reviewed: Annotated[
+        str | None,
+        typer.Option(help="Fail if the origin has changed them since a diff.", metavar="STATE"),
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Mark conflicts as resolved: the clone's version is the right one.
+
+    First edit the files in the clone, so that they have what both sides need.
+
+    Example: [bold]holdfast volume resolve agent-1 app.py[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        report = cluster.volume(clone).resolve(_checked(paths) or [], reviewed=reviewed)
+    if as_json:
+        print_json({"resolved": dict(report.conflicts), "changes": report.changes})
+    else:
+        pulled = f", and pulled {counted(report.changes, 'change')}" * bool(report.changes)
+        say(f"resolved {counted(len(report.conflicts), 'conflict')} in {clone}{pulled}")
+
+
+def _side(prefer: _Side | None) -> Literal["clone", "origin"] | None:
+    return None if prefer is None else "clone" if prefer is _Side.CLONE else "origin"
+
+
+def _made(report: MergeReport, dry_run: bool) -> str:
+    return f"{'would make' if dry_run else 'made'} {counted(report.changes, 'change')}"
+
+
+def _won(report: MergeReport, prefer: _Side | None) -> str:
+    count = len(report.conflicts)
+    return f", and the {prefer} won {counted(count, 'conflict')}" if count else ""
 
 
 def _checked(paths: list[str] | None) -> list[str] | None:
@@ -163,10 +257,27 @@ def _print_patch(patch: bytes) -> None:
         say(styled(line.expandtabs(), _STYLES.get(line[:1], "")))
 
 
-def _print_outcome(
-    is_merged: bool, changes: int, conflicts: Mapping[str, str], as_json: bool
-) -> None:
+def _reported(run: Callable[[], MergeReport], dry_run: bool, as_json: bool) -> MergeReport:
+    """Runs a merge or pull, and prints its report or the conflicts that have stopped it."""
+    try:
+        report = run()
+    except MergeConflict as error:
+        _print_report(False, MergeReport(0, error.conflicts), as_json)
+        raise
+    _print_report(not dry_run, report, as_json)
+    return report
+
+
+def _print_report(is_merged: bool, report: MergeReport, as_json: bool) -> None:
     if as_json:
-        print_json({"merged": is_merged, "changes": changes, "conflicts": dict(conflicts)})
-    elif conflicts:
-        table(("path", "conflict"), conflicts.items())
+        print_json({"merged": is_merged, **asdict(report)})
+        return
+    if report.conflicts:
+        table(("path", "conflict"), report.conflicts.items())
+    for label, paths in (("combined", report.combined), ("excluded", report.excluded)):
+        if paths:
+            rest = len(paths) - _NAMED_MAX
+            more = f", and {rest} more (see --json)" * (rest > 0)
+            say(f"{label}: {', '.join(paths[:_NAMED_MAX])}{more}")
+    for path, note in report.notes.items():
+        say(f"{path}: {note}")

@@ -74,4 +74,6 @@ def merge(call: Call) -> object:
     except MergeConflict as error:
         conflicts = list(error.conflicts.items())
         return {"is_merged": False, "conflicts": conflicts[:_DIFFERENCES], "count": len(conflicts)}
-    return {"is_merged": True, "count": report.changes}
+    rows = [(path, f"the {prefer} has won: {why}") for path, why in report.conflicts.items()]
+    rows += [*report.notes.items(), *((it, "combined") for it in report.combined)]
+    return {"is_merged": True, "count": report.changes, "outcomes": rows[:_DIFFERENCES]}

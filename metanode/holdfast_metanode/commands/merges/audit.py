@@ -1,4 +1,4 @@
-"""Records a merge's changes in the audit log, just before they become visible in the origin."""
+"""Records a merge's changes in the audit log, just before they become visible in the target."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ _KINDS = {
 
 
 def audit_changes(step: Step) -> Iterator[None]:
-    """Writes the audit records, and yields after each. A put counts as a copy from the clone."""
-    staged, clone = step.progress.staged, step.clone.volume
-    is_audited = staged.audit or clone.audit == "all"
+    """Writes the audit records, and yields after each. A put counts as a copy from the source."""
+    staged, source = step.progress.staged, step.source.volume
+    is_audited = staged.audit or source.audit == "all"
     if not is_audited or step.is_refused or step.command.request.is_dry_run:
         return
-    staging.check_quotas(step.writer, step.origin_record)
+    staging.check_quotas(step.writer, step.sides.target)
     audit = BatchAudit(step.batch, step.command.batch.caller)
-    for _, value in step.planned(CHANGE):
+    for _, value in step.plan.items(CHANGE):
         change = ns.ChangeRecord.FromString(value)
         operation = ns.WriteOperation(kind=_KINDS[change.kind], volume=staged.id, path=change.path)
         operation.source = change.source
         if is_copy := operation.kind == operation.COPY:
-            operation.source_volume, operation.source = clone.id, change.path
+            operation.source_volume, operation.source = source.id, change.path
         result = ns.OperationResult(entry=ns.NamedInode(number=change.inode))
         audit.record(operation, result, is_copy=is_copy)
         audit.save()

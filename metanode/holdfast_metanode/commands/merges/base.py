@@ -15,8 +15,7 @@ from holdfast_proto import namespace_pb2 as ns
 class NextBase(Editor):
     """A layer on top of the clone's base. It has no usage, versions or change log.
 
-    It allocates inode numbers from the clone's counter, so that the two never use the same number
-    for different files.
+    It allocates inode numbers from the clone's counter, which is beyond all those of the base.
     """
 
     def __init__(self, batch: Batch, layer: int, clone: ns.VolumeRecord) -> None:

@@ -23,6 +23,28 @@ def copy_attributes(source: ns.Inode, target: ns.Inode) -> None:
             stored.update(values)
 
 
+def combined_attributes(before: Node | None, after: Node, found: Node) -> Node | None:
+    """Returns `after` with each attribute of the side that has changed it since `before`, or None
+    if both sides have changed one in different ways."""
+    result = ns.Inode()
+    result.CopyFrom(after.inode)
+    for field in ("mode", "uid", "gid", "metadata", "tags", "xattrs"):
+        ours, theirs = getattr(after.inode, field), getattr(found.inode, field)
+        old = before and getattr(before.inode, field)
+        if theirs in (ours, old):
+            continue
+        if ours != old:
+            return None
+        result.ClearField(field)
+        result.MergeFrom(ns.Inode(**{field: theirs}))
+    return after._replace(inode=result)
+
+
+def twin_of(path: bytes) -> bytes:
+    """Returns `path` with its final "/" added or removed. A mount can show only one of the two."""
+    return path[:-1] if path.endswith(b"/") else path + b"/"
+
+
 def place(editor: Editor, source: Node) -> Node:
     """Copies `source` to the same path in the editor's tree, without checking quotas. If a
     directory already exists there, its children are kept."""

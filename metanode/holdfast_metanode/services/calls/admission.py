@@ -212,11 +212,10 @@ def _is_recorded(reader: Reader, tenant_number: int, request: Any, category: Cat
             volume_ids = {
                 one for it in request.operations for one in (it.volume, it.earlier_volume)
             }
-        case ns.MergeRequest(), Category.READ:
-            volume_ids = {request.id}
-        case ns.MergeRequest(), Category.WRITE:
+        case ns.MergeRequest(), _:
             clone = catalog.find_volume(reader, tenant_number, request.name.partition("@")[0][:64])
-            volume_ids = {clone.origin_id} if clone else set()
+            is_of_origin = (category is Category.WRITE) != request.options.is_pull
+            volume_ids = {clone.origin_id if is_of_origin else request.id} if clone else set()
         case ns.WriteBatch(), Category.READ:
             copies = (it for it in request.operations if it.source_volume != it.volume)
             volume_ids = {it.source_volume for it in copies}

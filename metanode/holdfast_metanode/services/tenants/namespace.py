@@ -31,6 +31,7 @@ from holdfast_metanode.auth.access_keys import checked_rules, explicit_prefix, s
 from holdfast_metanode.cluster.context import MemberContext, check_store_room
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.machine import CHANGE_LOG
+from holdfast_metanode.commands.merges.inputs import check_request, drop_defaults
 from holdfast_metanode.services.calls.callers import (
     authenticate,
     authenticate_writer,
@@ -65,13 +66,13 @@ from holdfast_metanode.state.access import (
 )
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.key_history import last_use
+from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.catalog import settings_of
 from holdfast_metanode.state.namespace.diff_reads import origin_name
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
-from holdfast_metanode.state.namespace.selection import Selection
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.namespace.subtree_leases import wakeup_key
 from holdfast_metanode.state.rights import grants
@@ -267,12 +268,14 @@ class NamespaceService(NamespaceServicer):
     async def MergeVolume(self, request: ns.MergeRequest, context: Any) -> ns.MergeOutcome:
         _, caller = await authenticate_writer(self._member)
         check_store_room(self._member)
-        Selection.of_paths(request.paths)  # Rejects overlong paths before they reach the log.
+        check_request(request)
         request.DiscardUnknownFields()
         with self._member.machine.view() as view:
             name = request.name[:_NAME_CHARACTERS_MAX].partition("@")[0]
             clone = catalog.find_volume(view.reader, caller.tenant_number, name)
-        if clone is not None and (act := CALL.get().act) is not None:
+            if not rules_in(view.reader).settles_merges:
+                drop_defaults(request)
+        if clone is not None and not request.options.is_pull and (act := CALL.get().act):
             act.volume = origin_name(clone) or clone.name  # The merge changes the origin.
         batch = write_command(self._member, caller, ns.WriteBatch()).write_files
         address = CALL.get().connection.headers.get(CLIENT_ADDRESS_HEADER, "")

@@ -138,4 +138,8 @@ def changes_after(
     for key, value in reader.scan(prefix, (position + 1).to_bytes(8, "big")):
         record = ns.ChangeRecord.FromString(value)
         record.position = int.from_bytes(key[-8:], "big")
+        if record.position > volume.position:  # A merge has written it ahead of its switch.
+            return
+        if volume.gaps and is_lost_position(volume, record.position):
+            continue
         yield record

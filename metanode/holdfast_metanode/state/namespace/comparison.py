@@ -48,6 +48,23 @@ def is_equivalent(first: Node | None, second: Node | None) -> bool:
     return fields <= {"content", "mtime"} and _claims(first.inode) == _claims(second.inode)
 
 
+def is_known_equal(first: Node | None, second: Node | None) -> bool:
+    """Returns whether both exist, and are known to have the same kind and content."""
+    if first is None or second is None:
+        return False
+    one, other = first.inode, second.inode
+    if (one.kind, one.special) != (other.kind, other.special):
+        return False
+    if any(it.extents or it.dropped_digest for it in (one, other)):
+        return _claims(one) == _claims(other)
+    return _claims(one)[1:] == _claims(other)[1:] and one.inline == other.inline
+
+
+def has_same_attributes(first: Node, second: Node) -> bool:
+    """Returns whether two nodes differ in nothing but their content and times."""
+    return {*changed_fields(first.inode, second.inode)} <= {"content", "mtime"}
+
+
 def listed(node: Node | None) -> Node | None:
     """Returns None in place of a directory that only exists because something is in it."""
     if node is None or not node.inode.implicit:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from holdfast_kvstore.namespace.entries import find_entry, scan_entries
 from holdfast_kvstore.namespace.tree import Node, Tree, inode_key
+from holdfast_kvstore.objects.diff_cursors import DISPLACED, PRESENT
 from holdfast_metanode.state.namespace.comparison import changed_fields, listed
 from holdfast_metanode.state.namespace.layers import tree_of, unshared_layers
 from holdfast_metanode.state.namespace.locations import known_paths
@@ -22,10 +23,6 @@ from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.selection import END, Selection
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
-
-_DISPLACED, _PRESENT = b"0", b"1"
-"""The markers that precede each name in a cursor position. If a rename has replaced a file, they
-sort the replaced file before the one that now has its name."""
 
 
 class Difference(NamedTuple):
@@ -83,7 +80,9 @@ class Diff:
         lookups = self._before.lookups + self._after.lookups
         return self._names_read + lookups * (1 + depth // 8)
 
-    def walk(self, cursor: bytes = b"") -> Iterator[tuple[bytes, Difference | None]]:
+    def walk(
+        self, cursor: bytes = b"", *, enters_deleted: bool = True
+    ) -> Iterator[tuple[bytes, Difference | None]]:
         """Yields the position of each name examined after `cursor`, and its difference or None."""
         before, after = (tree.exact(b"") for tree in (self._before, self._after))
         pending = [self._children(Difference(b"", before, after), b"", cursor)]
@@ -99,7 +98,7 @@ class Diff:
                 continue
             if rest is None:
                 yield position, self._difference(pair)
-            if pair.path.endswith(b"/") and (pair.before or pair.after):
+            if pair.path.endswith(b"/") and (pair.after or (pair.before and enters_deleted)):
                 pending.append(self._children(pair, position, rest or b""))
 
     def _difference(self, pair: Difference) -> Difference | None:
@@ -156,11 +155,11 @@ class Diff:
             after = Node(path, new, self._after.inode(new))
         source = self._old_path(new) if new and new != old else None
         if source is None:
-            yield _PRESENT, Difference(path, before, after)
+            yield PRESENT, Difference(path, before, after)
             return
         if before is not None:
-            yield _DISPLACED, Difference(path, before, None)
-        yield _PRESENT, Difference(path, Node(source, new, self._before.inode(new)), after, True)
+            yield DISPLACED, Difference(path, before, None)
+        yield PRESENT, Difference(path, Node(source, new, self._before.inode(new)), after, True)
 
     def _old_path(self, number: int) -> bytes | None:
         """Returns the old path of an inode that was renamed within the selection, or None.

@@ -56,24 +56,22 @@ def state_name(volume: ns.VolumeRecord, paths: Sequence[str] = ()) -> str:
     return f"{name}-{hashlib.blake2b(chosen, digest_size=4).hexdigest()}" if chosen else name
 
 
-def diff_page(
-    reader: Reader,
-    states: tuple[ns.VolumeRecord | None, ns.VolumeRecord],
-    selection: Selection,
-    query: ns.ReadOperation,
-    limit: int,
-    result: ns.OperationResult,
-) -> int:
-    """Compares a state with an earlier one, or with its base. Returns the work done."""
-    earlier, later = states
-    layers = (earlier or base_of(reader, clone_of(reader, later), later)).layer, later.layer
-    diff = Diff(reader, later, layers, selection, finds_renames=not query.ignores_renames)
-    if earlier is not None and earlier.name != later.name and not diff.is_related:
-        raise InvalidArgument(
-            f"volumes {earlier.name!r} and {later.name!r} cannot be compared: they are not "
-            "snapshots or clones of one volume"
-        )
-    result.state, nbytes = state_name(later, query.paths), 0
+def merge_layer(target: ns.VolumeRecord, tree: ns.MergeTree.ValueType) -> int:
+    """Returns the layer of one of the trees of the merge into `target`."""
+    merge = target.merge
+    layers = {
+        ns.MERGE_TREE_BASE: merge.base_layer,
+        ns.MERGE_TREE_SOURCE: merge.source_layer,
+        ns.MERGE_TREE_TARGET: merge.staged.layer,
+    }
+    if tree not in layers:
+        raise InvalidArgument(f"a merge has no tree {tree}")
+    return layers[tree]
+
+
+def diff_page(diff: Diff, query: ns.ReadOperation, limit: int, result: ns.OperationResult) -> int:
+    """Fills in the page of differences that follows the query's cursor. Returns the work done."""
+    nbytes = 0
     for position, difference in diff.walk(query.cursor):
         if difference is not None:
             path, before, after, is_renamed = difference
@@ -93,11 +91,11 @@ def diff_page(
 def find_in_base(reader: Reader, state: ns.VolumeRecord, path: bytes) -> Node:
     """Returns a file as it is in the base of a clone. Raises NotFound, Expired.
 
-    A base does not keep file data from being collected. Once the clone has replaced a file, the old
-    content is available only if the origin still has it.
+    Below level 11, a base did not keep file data from being collected. Such content is available
+    only if the origin still has it.
     """
     clone = clone_of(reader, state)
-    node = tree_of(reader, clone.base_layer, clone).find_file(path)
+    node = tree_of(reader, base_of(reader, clone, state).layer, clone).find_file(path)
     if not node.inode.dropped_digest:
         return node
     if (origin := catalog.volume_of_id(reader, clone.origin_id)) is not None:

@@ -7,6 +7,7 @@ from itertools import islice
 
 from holdfast_kvstore.errors import (
     Corrupt,
+    Expired,
     FailedPrecondition,
     HoldfastError,
     InvalidArgument,
@@ -24,27 +25,32 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.namespace.addressing import check_not_reset, present_path
+from holdfast_metanode.state.namespace.bases import base_of
 from holdfast_metanode.state.namespace.catalog import (
     is_importing,
     is_unlimited,
     spaces_holding,
     unfinished_import,
     usage_of,
+    volume_of_id,
 )
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
     count_changes,
     dropped_position,
 )
+from holdfast_metanode.state.namespace.diff import Diff
 from holdfast_metanode.state.namespace.diff_reads import (
     clone_of,
     diff_page,
     find_in_base,
+    merge_layer,
     origin_name,
+    state_name,
 )
 from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_paged
 from holdfast_metanode.state.namespace.following import Follower
-from holdfast_metanode.state.namespace.layers import stack_of
+from holdfast_metanode.state.namespace.layers import stack_of, tree_of
 from holdfast_metanode.state.namespace.listing import list_page
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.selection import Selection, named
@@ -110,6 +116,9 @@ class Reads:
         tree = self._trees.get(operation.volume) or self._open_volume(operation.volume)
         if operation.volume in self._importing and not operation.of_import:
             raise unfinished_import(tree.volume)
+        if operation.merge_target:
+            self._read_merge(tree, operation, result)
+            return
         if not operation.HasField("lineage"):
             self._run(handler, tree, operation, result)
             return
@@ -277,24 +286,84 @@ class Reads:
 
     def _diff(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """Serves a page of a diff, limited to the paths that the key may list in both states."""
+        reader, later = self._reader, tree.volume
         earlier = self._open_volume(operation.earlier_volume) if operation.earlier_volume else None
+        selection = self._listable(operation, [it for it in (earlier, tree) if it])
+        if earlier is not None:
+            layers = earlier.volume.layer, later.layer
+        else:
+            clone, rights = clone_of(reader, later), self._rights_in_base(tree)
+            selection = selection.within(rights.prefixes(Action.LIST))
+            if not selection.prefixes:
+                raise rights.refusal(f"list {named(operation.paths)} in the origin of this clone")
+            layers = base_of(reader, clone, later).layer, later.layer
+            if (origin := volume_of_id(reader, clone.origin_id)) is not None:
+                result.origin_position = origin.position
+            if operation.is_incoming:
+                if origin is None:
+                    raise NotFound(f"the origin of clone {clone.name!r} was deleted")
+                self._listable(operation, [self._open_volume(origin.id)])
+                layers = layers[0], origin.layer
+        diff = self._comparison(tree, layers, selection, operation)
+        if earlier is not None and earlier.volume.name != later.name and not diff.is_related:
+            raise InvalidArgument(
+                f"volumes {earlier.volume.name!r} and {later.name!r} cannot be compared: they are "
+                "not snapshots or clones of one volume"
+            )
+        result.state = state_name(later, operation.paths)
+        tree.lookups += diff_page(diff, operation, _limit(operation), result)
+
+    def _listable(self, operation: ns.ReadOperation, sides: list[Tree]) -> Selection:
+        """Returns the paths of a diff that the key may list in all of `sides`."""
         selection = Selection.of_paths(operation.paths)
-        for side in filter(None, (earlier, tree)):
+        if not operation.earlier_volume:
+            selection = selection.with_journals()
+        for side in sides:
             rights = self._volume_rights[side.volume.id]
             selection = selection.within(rights.prefixes(Action.LIST))
             if not selection.prefixes:
                 raise rights.refusal(f"list {named(operation.paths)} in {side.volume.name!r}")
-            if side.volume.delegations:
+            if side.volume.delegations and not operation.merge_target:
                 whole = ns.ReadOperation(kind=_Kind.LIST, recursive=True, lease=operation.lease)
                 self._require_undelegated(side, whole)
-        if earlier is None:
-            rights = self._rights_in_base(tree)
-            selection = selection.within(rights.prefixes(Action.LIST))
-            if not selection.prefixes:
-                raise rights.refusal(f"list {named(operation.paths)} in the origin of this clone")
-        states = earlier.volume if earlier else None, tree.volume
-        work = diff_page(self._reader, states, selection, operation, _limit(operation), result)
-        tree.lookups += work
+        return selection
+
+    def _comparison(
+        self, tree: Tree, layers: tuple[int, int], selection: Selection, operation: ns.ReadOperation
+    ) -> Diff:
+        selection, renames = (
+            selection.without_caches(operation.caches),
+            not operation.ignores_renames,
+        )
+        return Diff(self._reader, tree.volume, layers, selection, finds_renames=renames)
+
+    def _read_merge(
+        self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult
+    ) -> None:
+        """Reads a tree of a merge that is in progress. The key needs its rights on both sides."""
+        target = self._open_volume(operation.merge_target)
+        if not target.volume.merge.settles:
+            raise Expired(f"no merge into volume {target.volume.name!r} is in progress")
+        sides = [target, self._open_volume(target.volume.merge.source_id)]
+        layer = merge_layer(target.volume, operation.merge_tree)
+        if operation.kind == _Kind.DIFF:
+            layers = merge_layer(target.volume, operation.earlier_merge_tree), layer
+            diff = self._comparison(tree, layers, self._listable(operation, sides), operation)
+            tree.lookups += diff_page(diff, operation, _limit(operation), result)
+            return
+        action = Action.LIST if operation.kind == _Kind.LIST else Action.READ
+        for side in sides:
+            self._volume_rights[side.volume.id].require(operation.path, action, exact=True)
+        if operation.kind not in (_Kind.LIST, _Kind.OPEN) or tree not in sides:
+            raise InvalidArgument("this read does not apply to a merge")
+        plain = ns.ReadOperation(kind=operation.kind, volume=operation.volume, path=operation.path)
+        plain.cursor, plain.recursive = operation.cursor, operation.recursive
+        staged = tree_of(self._reader, layer, tree.volume)
+        _HANDLERS[plain.kind](self, staged, plain, result)
+        tree.lookups += staged.lookups
+        if result.entry.inode.dropped_digest:
+            result.Clear()
+            raise Expired("the earlier content of this file is no longer stored")
 
     def _resolve(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """Resolves a path. It checks no permission, as it follows only links that the key may

@@ -9,6 +9,7 @@ from itertools import takewhile
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.limits import SELECTED_PATHS_MAX
 from holdfast_kvstore.objects.names import encode_literal, shortened
+from holdfast_kvstore.objects.units import SIDECARS, database_of
 
 END = b"\0"
 """Appended to a path, this makes a prefix that selects only that file. No path contains NUL."""
@@ -46,6 +47,12 @@ class Selection:
         other = Selection(prefix.encode() for prefix in prefixes)
         own = filter(other._covers, self.prefixes)
         return Selection([*own, *filter(self._covers, other.prefixes)])
+
+    def with_journals(self) -> Selection:
+        """Returns this selection with all files of each database of which it names one."""
+        files = {database_of(it[:-1]) for it in self.prefixes if it.endswith(END)}
+        added = (it + suffix + END for it in files for suffix in (b"", *SIDECARS))
+        return Selection([*self.prefixes, *added])
 
     def without_caches(self, names: Iterable[str]) -> Selection:
         """Returns this selection without the files and directories that have one of `names`."""

@@ -72,25 +72,30 @@ function merge(volume, origin, state) {
     title: `Merge ${volume} into ${origin}?`,
     action: "Merge",
     content: [
-      h("p", "All changes are applied at once. Nothing is merged if the clone has changed since."),
-      field("If both have changed a path", "prefer", { tag: "select", options: SIDES }),
+      h("p", "All changes are applied at once. Nothing is merged if this review is outdated."),
+      field("If there is a conflict", "prefer", { tag: "select", options: SIDES }),
     ],
     submit: (values) => post("changes/merge", { ...values, volume, state }),
-    done({ is_merged: isMerged, conflicts, count }) {
+    done({ is_merged: isMerged, conflicts, count, outcomes }) {
       if (!isMerged) return showConflicts(conflicts, count);
       location.hash = url("changes", { volume });
       toast(`The merge made ${counted(count, "change")} to ${origin}.`);
+      if (outcomes.length) show("What both sides had changed", pathTable("Outcome", outcomes));
     },
   });
 }
 
-function showConflicts(rows, count) {
+function pathTable(name, rows) {
   const columns = [
     { name: "Path", style: "name", cell: ([path]) => path },
-    { name: "Conflict", cell: ([, reason]) => reason },
+    { name, cell: ([, text]) => text },
   ];
+  return table({ name: "conflicts", columns, rows, key: ([path]) => path });
+}
+
+function showConflicts(rows, count) {
   show(`Nothing was merged: ${counted(count, "conflict")}`, [
-    table({ name: "conflicts", columns, rows, key: ([path]) => path }),
+    pathTable("Conflict", rows),
     h("p.muted", "Merge again, and choose a side."),
   ]);
 }
