@@ -30,6 +30,7 @@ _PANELS: dict[str, dict[str, str]] = {
         "du": "volumes.files:du",
         "mount": "volumes.mount:mount",
         "umount": "volumes.mount:umount",
+        "mcp": "volumes.mcp:mcp",
     },
     "Streams, functions and SQL": {
         "topic": "streams.topic:app",

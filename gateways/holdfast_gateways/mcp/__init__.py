@@ -1,0 +1,1 @@
+"""`holdfast mcp`: one volume as the tools of a Model Context Protocol server."""
