@@ -180,18 +180,19 @@ def read_diff(
     except (TypeError, ValueError):
         raise InvalidArgument("the token is not one that a diff returned") from None
     result = namespace.read(query)
-    differences = []
+    differences, excluded = [], [] if excluded is None else excluded
     for each in result.differences:
         # A rename counts unless both of its paths are excluded, as a file would vanish otherwise.
         paths = each.path, *([each.before.path] if each.is_renamed else [])
         tops = [ignores.excluded(it, exists) for it in paths]
         if not all(tops):
             differences.append(_difference_of(each))
-        if tops[0] and excluded is not None:
+        if tops[0]:
             excluded += filter(None, tops)
     cursor = result.cursor
     if cursor and (top := ignores.excluded(path_of(cursor), exists)) and top.endswith("/"):
         cursor = cursor_after(cursor, top)
+        excluded.append(top)
     state = result.state
     if result.HasField("origin_position") or ignores.digest:
         state = str(State(state, result.origin_position, ignores.digest))

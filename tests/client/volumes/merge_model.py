@@ -130,7 +130,14 @@ def check_nothing_is_lost_silently(base, source, target, result, named):
     named = {it.rstrip("/") for it in named}
     for content in {it for each in located for it in each}:
         paths = [each.get(content, []) for each in located]
-        related = {it.rstrip("/") for each in paths for path in each for it in (path, *above(path))}
+        # An append keeps the first word, so that finds the file's other versions.
+        versions = [
+            path
+            for tree in trees
+            for path, item in tree.items()
+            if item.content.split()[:1] == content.split()[:1]
+        ]
+        related = {it.rstrip("/") for path in versions for it in (path, *above(path))}
         if any(len(it) > 1 for it in paths[:3]) or named & related:
             continue
         old, ours, theirs, new = paths

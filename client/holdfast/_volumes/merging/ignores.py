@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 
@@ -33,7 +34,7 @@ class Ignores:
         if len(text) > PATTERN_BYTES_MAX:
             raise InvalidArgument(f"the patterns to exclude exceed {PATTERN_BYTES_MAX} bytes")
         self.digest = hashlib.blake2b(text, digest_size=4).hexdigest() if patterns else ""
-        self._matches = lru_cache(4096)(_matcher((*named, *patterns))) if patterns else None
+        self._matches = _matcher((*named, *patterns)) if patterns else None
 
     def excluded(self, path: str, exists: Callable[[str], bool]) -> str | None:
         """Returns the outermost excluded directory above `path`, or `path` if only it is excluded.
@@ -79,11 +80,29 @@ def patterns_in(content: bytes) -> list[str]:
 
 @lru_cache(16)
 def _matcher(patterns: tuple[str, ...]) -> Callable[[str], bool]:
-    """RE2 matches in linear time, so no tenant's pattern can stall a shared gateway."""
-    import re2
-    from pathspec import GitIgnoreSpec
+    """Returns whether the patterns exclude a path by its own name, as git asks for each level.
 
+    RE2 matches in linear time, so no tenant's pattern can stall a shared gateway.
+    """
+    import re2
+    from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern
+
+    options = re2.Options()
+    options.log_errors, options.dot_nl = False, True
+    expressions, excludes = re2.Set.SearchSet(options), []
+    for pattern in patterns:
+        # The library's expressions also match what lies below a match, which "$" prevents. A final
+        # "**" must then name the entries itself.
+        whole = re.sub(r"/\*\*(/?) *$", r"/**/*\1", pattern)
+        try:
+            expression, is_excluding = GitIgnoreSpecPattern.pattern_to_regex(whole)
+            if expression is not None:
+                expressions.Add(f"(?:{expression!s})$")
+                excludes.append(bool(is_excluding))
+        except (ValueError, re2.error):
+            raise InvalidArgument(f"{shortened(pattern)} is not a valid pattern") from None
     try:
-        return GitIgnoreSpec.from_lines(patterns, backend="re2").match_file
-    except (ValueError, re2.error) as error:
-        raise InvalidArgument(f"a pattern to exclude is invalid: {str(error)[:200]}") from None
+        expressions.Compile()
+    except re2.error:
+        raise InvalidArgument("the patterns to exclude are too complex") from None
+    return lambda path: bool(found := expressions.Match(path)) and excludes[max(found)]

@@ -9,9 +9,11 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.namespace.tree import FILE, Node, split
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.names import directories_above
 from holdfast_kvstore.objects.units import SIDECARS, database_of, repository_of
 from holdfast_metanode.commands.merges.databases import Database, has_same_rows
 from holdfast_metanode.commands.merges.moves import Moves
+from holdfast_metanode.commands.merges.placing import twin_of
 from holdfast_metanode.commands.merges.plan import CONTESTED, FORCED, Table
 from holdfast_metanode.commands.merges.step import Step
 from holdfast_metanode.state.namespace.comparison import (
@@ -147,7 +149,9 @@ def followed(step: Step, moves: Moves, before: Node) -> Node | None:
     if found is None or found.inode.kind != FILE or Database.at(step, found.path):
         return None
     # The source's own change of that path would be applied without regard to this one.
-    is_free = is_same(step.base.tree.exact(found.path), step.source.exact(found.path))
+    path, source = found.path, step.source
+    has_twin = any(source.exact(twin_of(it)) for it in (*directories_above(path), path))
+    is_free = is_same(step.base.tree.exact(path), source.exact(path)) and not has_twin
     return found if is_free else None
 
 

@@ -109,7 +109,7 @@ class SettlingChanges(Changes):
             step.overwrites(path)
         if wins and theirs and listed(theirs) and not self._source.exact(theirs.path):
             self._target.require(theirs.path, Action.DELETE_CURRENT)
-            step.overwrites(theirs.path)
+            self._conflict(theirs.path, "moved here in the {target}, but not in the {source}")
             if not (theirs.path.endswith(b"/") and theirs.inode.size):
                 self._target.delete(theirs)
 

@@ -1,0 +1,388 @@
+"""Merges that depend on content, on moves, on exclusions or on rollbacks, and pulls."""
+
+import random
+import subprocess
+
+import pytest
+
+import holdfast
+from holdfast._volumes.merging import run
+from holdfast_metanode.state import tables
+from holdfast_proto import command_pb2 as records
+from tests.client.volumes.test_merge import LARGE, conflicts_of, contents
+
+LINES = b"".join(b"line %d\n" % number for number in range(300))
+
+
+def edit(volume, number, path="app.py"):
+    text = volume.get(path).replace(
+        b"line %d\n" % number, b"%s %d\n" % (volume.name.encode(), number)
+    )
+    volume.put(path, text)
+
+
+@pytest.fixture
+def origin(in_process):
+    volume = in_process.volume("origin", create=True)
+    volume.mkdir("dir")
+    volume.mkdir("archive")
+    volume.batch.put({"app.py": LINES, "dir/a": b"a", "dir/b": b"b", "binary": LARGE})
+    return volume
+
+
+@pytest.fixture
+def clone(origin):
+    return origin.clone("clone")
+
+
+@pytest.fixture(params=["one step", "many steps"])
+def steps(request):
+    if request.param == "many steps":
+        request.getfixturevalue("tiny_steps")
+
+
+# ---------------------------------------------------------------------------- content
+
+
+def test_random_edits_merge_as_git_merges_them(in_process, origin, tmp_path):
+    chance, outcomes = random.Random(1), set()
+    words = [b"}\n", b"\n", b"pass\r\n", b"caf\xe9\n", *(b"%d\n" % it for it in range(20))]
+    for number in range(30):
+        base = chance.choices(words, k=chance.choice([8, 30, 600]))
+        origin.put("text", b"".join(base))
+        (tmp_path / "base").write_bytes(b"".join(base))
+        clone = origin.clone(f"clone-{number}")
+        for volume, name in ((origin, "ours"), (clone, "theirs")):
+            lines = list(base)
+            for _ in range(2):
+                at = chance.randrange(len(lines))
+                lines[at : at + chance.randrange(3)] = chance.choices(words, k=chance.randrange(3))
+            volume.put("text", b"".join(lines))
+            (tmp_path / name).write_bytes(b"".join(lines))
+        in_process.collect_all()
+        command = ["git", "merge-file", "-p", "ours", "base", "theirs"]
+        git = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=60)
+        outcomes.add(git.returncode == 0)
+        if git.returncode:
+            assert conflicts_of(clone) == {"text": "changed on both sides"}
+        else:
+            assert not clone.merge().conflicts and origin.get("text") == git.stdout
+    assert outcomes == {True, False}
+
+
+@pytest.mark.usefixtures("steps")
+def test_equal_content_and_a_mode_beside_an_edit_are_no_conflicts(origin, clone):
+    huge = LARGE * 600
+    for volume in (origin, clone):
+        volume.batch.put({"small": b"same", "large": LARGE[1:], "huge": huge})
+        volume.symlink("app.py", "link")
+    origin.set_attributes("app.py", mode=0o755)
+    edit(clone, 1)
+    clone.set_attributes("dir/a", mode=0o600)
+    origin.put("dir/a", b"edited")
+    origin.put("binary", LARGE)  # Writing the same bytes again is no change.
+    clone.delete("binary")
+    clone.put("dir/b", b"b")
+    origin.delete("dir/b")
+    report = clone.merge()
+    assert (report.conflicts, report.combined) == ({}, ("app.py", "dir/a"))
+    assert origin.get("app.py") == clone.get("app.py") and origin.stat("app.py").mode == 0o755
+    assert (origin.get("dir/a"), origin.stat("dir/a").mode) == (b"edited", 0o600)
+    assert not origin.exists("binary") and not origin.exists("dir/b")
+    origin.put("huge", huge + b"1")
+    clone.put("huge", huge + b"2")
+    for volume, at in ((origin, 1), (clone, 1999)):
+        volume.write("large", at, b"\n")
+    assert conflicts_of(clone).keys() == {"huge", "large"}
+
+
+def test_a_merged_text_has_the_attributes_of_both_sides(origin, clone):
+    edit(origin, 1)
+    edit(clone, 200)
+    origin.set_attributes("app.py", uid=7, tags={"a": "b"})
+    clone.set_attributes("app.py", mode=0o700)
+    assert clone.merge(dry_run=True).combined == ("app.py",) and b"clone" not in origin.get(
+        "app.py"
+    )
+    clone.merge()
+    merged, text = origin.stat("app.py"), origin.get("app.py")
+    assert (merged.uid, merged.mode) == (7, 0o700) and origin.check().ok
+    assert text == LINES.replace(b"line 1\n", b"origin 1\n").replace(b"line 200\n", b"clone 200\n")
+
+
+def test_more_questions_than_fit_one_step_survive_an_interruption(in_process, origin, monkeypatch):
+    paths = [f"many/{number}" for number in range(230)]
+    origin.batch.put(dict.fromkeys(paths, b"a\n\nb\n"))
+    clone = origin.clone("clone")
+    origin.batch.put(dict.fromkeys(paths, b"A\n\nb\n"))
+    clone.batch.put(dict.fromkeys(paths, b"a\n\nB\n"))
+    calls, answer = [], run.answer_for_files
+
+    def answer_late(*arguments):
+        calls.append(None)
+        if len(calls) == 2:
+            expired = [records.ExpiredRecall(key=it) for it in in_process.rows(tables.RECALLS)]
+            in_process.rig.apply(change_leases=records.LeaseCommand(expired=expired))
+        return answer(*arguments)
+
+    monkeypatch.setattr(run, "answer_for_files", answer_late)
+    assert len(clone.merge().combined) == 230 and len(calls) == 5
+    assert {*origin.batch.get(paths)} == {b"A\n\nB\n"}
+
+
+# ---------------------------------------------------------------------------- moves
+
+
+@pytest.mark.usefixtures("steps")
+def test_an_edit_follows_a_file_that_the_origin_has_moved(origin, clone):
+    clone.put("new.py", LINES + b"new")
+    clone.merge()
+    origin.rename("new.py", "dir/new.py")
+    origin.rename("dir", "lib")
+    origin.rename("app.py", "lib/app.py")
+    origin.append("lib/app.py", b"origin\n")
+    for path in ("app.py", "new.py"):
+        edit(clone, 5, path)
+    clone.put("dir/a", b"edited")
+    assert not clone.merge().conflicts
+    assert origin.get("lib/app.py") == clone.get("app.py") + b"origin\n"
+    assert origin.get("lib/new.py") == clone.get("new.py") and origin.get("lib/a") == b"edited"
+    assert not origin.exists("dir") and not origin.exists("app.py")
+
+
+@pytest.mark.parametrize("prefer", ["clone", "origin"])
+def test_a_deletion_in_a_directory_that_the_origin_has_renamed_is_named(origin, clone, prefer):
+    clone.delete("dir/a")
+    origin.rename("dir", "lib")
+    assert "dir/a" in clone.merge(prefer=prefer).conflicts
+    assert origin.exists("lib/a") == (prefer == "origin") and origin.exists("lib/b")
+
+
+def move_into_renamed(origin, clone):
+    clone.rename("dir", "archive/dir")
+    clone.put("archive/dir/a", b"edited")
+    origin.rename("archive", "old")
+
+
+def move_onto_taken(origin, clone):
+    clone.rename("dir/a", "taken")
+    origin.put("taken", b"taken")
+
+
+def swap_with_edited(origin, clone):
+    for source, path in (("dir/a", "spare"), ("dir/b", "dir/a"), ("spare", "dir/b")):
+        clone.rename(source, path)
+    origin.put("dir/b", b"edited")
+
+
+@pytest.mark.usefixtures("steps")
+@pytest.mark.parametrize("change", [move_into_renamed, move_onto_taken, swap_with_edited])
+def test_a_move_that_loses_is_not_made(origin, clone, change):
+    change(origin, clone)
+    before = contents(origin)
+    assert "dir/a" in clone.merge(prefer="origin").conflicts
+    assert contents(origin) == before
+
+
+# ---------------------------------------------------------------------------- rollbacks and reviews
+
+
+def test_a_rollback_of_the_origin_brings_back_the_work_that_it_undid(in_process, origin):
+    origin.snapshot("start")
+    clone = origin.clone("clone")
+    clone.batch.put({"first": LARGE, "passing": b""})
+    clone.merge()
+    origin.snapshot("between")
+    clone.put("second", b"")
+    clone.delete("passing")
+    clone.merge()
+    origin.delete("first")
+    origin.snapshot("end")
+    in_process.collect_all()
+    for snapshot, left in (
+        ("start", ["first", "second"]),
+        ("end", []),
+        ("between", ["passing", "second"]),
+    ):
+        state = clone.diff().state
+        origin.rollback(snapshot)
+        assert [it.path for it in clone.diff()] == left
+    with pytest.raises(holdfast.ConditionFailed, match="rolled back"):
+        clone.merge(reviewed=state)
+    clone.merge()
+    assert contents(origin) == contents(clone)
+
+
+def test_a_rollback_of_the_clone_does_not_undo_what_it_has_pulled(origin, clone):
+    clone.snapshot("before")
+    origin.put("theirs", b"")
+    clone.pull()
+    clone.rollback("before")
+    assert clone.merge().changes == 0 and clone.pull().changes == 1
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        lambda it: edit(it, 100, "dir/text"),
+        lambda it: it.delete("dir/text"),
+        lambda it: it.rename("binary", "dir/text"),
+    ],
+)
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_review_covers_what_the_merge_would_overwrite(origin, later, is_renamed):
+    origin.put("dir/text", LINES)
+    clone = origin.clone("clone")
+    edit(clone, 1, "dir/text")
+    edit(origin, 200, "dir/text")
+    if is_renamed:
+        clone.rename("dir", "lib")
+    state = clone.diff().state
+    origin.batch.put({"dir/a": b"elsewhere", "new": b""})
+    assert clone.merge(reviewed=state, dry_run=True).combined
+    later(origin)
+    before = contents(origin)
+    with pytest.raises(holdfast.ConditionFailed, match="dir/text"):
+        clone.merge(reviewed=state, prefer="clone")
+    assert contents(origin) == before
+    clone.merge(reviewed=clone.diff().state, prefer="clone")
+
+
+# ---------------------------------------------------------------------------- pulls
+
+
+@pytest.mark.usefixtures("steps")
+def test_a_clone_takes_its_origins_changes_and_keeps_its_own(in_process, origin, clone):
+    for number in range(3):
+        edit(origin, number)
+        edit(clone, 100 + number * 2)
+        origin.put(f"theirs-{number}", LARGE)
+        clone.put(f"ours-{number}", LARGE)
+        assert f"theirs-{number}" in [it.path for it in clone.diff(incoming=True)]
+        before = contents(origin)
+        assert clone.pull().combined == ("app.py",) and contents(origin) == before
+        in_process.collect_all()
+    diff = clone.diff()
+    changes = list(diff)
+    assert [it.path for it in changes] == ["app.py", "ours-0", "ours-1", "ours-2"]
+    assert b"origin" not in diff.patch(changes[0]) and not list(clone.diff(incoming=True))
+    clone.merge()
+    assert contents(origin) == contents(clone) and clone.check().ok
+
+
+def test_a_resolved_conflict_merges_with_what_the_origin_changes_later(origin, clone):
+    for volume in (origin, clone):
+        edit(volume, 1)
+    clone.rename("dir/a", "moved")
+    origin.delete("dir/a")
+    conflicts = conflicts_of(clone)
+    with pytest.raises(holdfast.MergeConflict):
+        clone.pull()
+    incoming = clone.diff(incoming=True)
+    assert b"+origin 1\n" in incoming.patch(next(incoming))
+    clone.put("app.py", resolved := LINES.replace(b"line 1\n", b"both 1\n"))
+    edit(origin, 50)
+    with pytest.raises(holdfast.ConditionFailed, match="app.py"):
+        clone.resolve(["app.py"], reviewed=incoming.state)
+    clone.put("app.py", resolved := resolved.replace(b"line 50\n", b"origin 50\n"))
+    assert len(clone.resolve(list(conflicts)).conflicts) == 2 and clone.get("app.py") == resolved
+    edit(origin, 200)
+    assert not clone.merge().conflicts and origin.get("moved") == b"a"
+    assert origin.get("app.py") == resolved.replace(b"line 200\n", b"origin 200\n")
+
+
+def test_a_merge_can_delete_its_clone_but_only_a_whole_one(in_process, origin, clone):
+    clone.put("new", LARGE)
+    clone.snapshot("kept")
+    with pytest.raises(holdfast.InvalidArgument, match="in full"):
+        clone.merge(paths=["new"], delete=True)
+    clone.merge(delete=True, dry_run=True)
+    clone.merge(delete=True)
+    in_process.collect_all()
+    assert origin.get("new") == LARGE
+    with pytest.raises(holdfast.NotFound):
+        in_process.volume("clone")
+
+
+# ---------------------------------------------------------------------------- exclusions
+
+
+@pytest.mark.usefixtures("steps")
+def test_caches_are_left_out_and_go_with_their_directory(origin, clone):
+    for volume in (origin, clone):
+        for path in ("dir/__pycache__/a.pyc", ".pytest_cache/v/cache/nodeids", ".coverage"):
+            volume.put(path, b"\0" + volume.name.encode())
+    assert not list(clone.diff()) and len(list(origin.diff(clone))) == 3
+    assert clone.merge().excluded == (".coverage", ".pytest_cache/", "dir/__pycache__/")
+    clone.delete("dir", recursive=True)
+    assert not clone.merge().conflicts and not origin.exists("dir")
+    clone.put("kept/.coverage", b"")
+    clone.merge(exclude=["!kept/.coverage"])
+    assert origin.exists("kept/.coverage") and origin.get(".coverage") == b"\0origin"
+
+
+@pytest.mark.usefixtures("steps")
+def test_what_is_excluded_stays_for_a_later_merge(origin, clone):
+    clone.put(".holdfastignore", b"\xef\xbb\xbf/build/\r\n# objects\r\n*.o\r\n")
+    clone.batch.put({f"build/{it}": b"" for it in range(5)} | {"x.o": b"", "x.log": b"", "x": b""})
+    clone.delete("dir", recursive=True)
+    exclude = ["*.log", "dir/b"]
+    diff = clone.diff(exclude=exclude)
+    assert [it.path for it in diff] == [".holdfastignore", "dir/", "dir/a", "x"]
+    with pytest.raises(holdfast.ConditionFailed, match="excluded other paths"):
+        clone.merge(reviewed=diff.state)
+    report = clone.merge(exclude=exclude, reviewed=diff.state)
+    assert (report.excluded, report.conflicts) == (("build/", "dir/b", "x.log", "x.o"), {})
+    assert [it.path for it in origin.list("dir/")] == ["dir/b"] and not origin.exists("x.o")
+    assert [it.path for it in clone.diff()] == ["dir/b", "x.log"]
+    clone.rename("x", "build/x")
+    clone.rename("binary", "build/binary")
+    with pytest.raises(holdfast.FailedPrecondition, match="its new path is excluded"):
+        clone.merge()
+
+
+def test_random_patterns_exclude_what_git_ignores(origin, tmp_path):
+    chance = random.Random(2)
+    subprocess.run(["git", "init", "-q", tmp_path], check=True, timeout=60)
+    paths = ["a/b/c.o", "a/b/d", "a/c.o", "a/x/b/e", "b/a", "b/é f", "c.o", "d", "keep/a/c.o"]
+    for path in paths:
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).touch()
+    clone = origin.clone("clone")
+    clone.batch.put(dict.fromkeys(paths, b""))
+    parts = [
+        "a",
+        "b/",
+        "/a",
+        "*.o",
+        "a/**",
+        "**/b",
+        "a/*",
+        "*",
+        "*/",
+        "a/**/e",
+        "a/**/",
+        "**",
+        "?",
+        "**/a/",
+        "[!a]",
+        "/*",
+        "[cd]*",
+        "é*",
+        "keep",
+    ]
+    for _ in range(100):
+        patterns = ["!" * (chance.random() < 0.4) + it for it in chance.choices(parts, k=3)]
+        command = ["git", "ls-files", "-oz", *(f"--exclude={it}" for it in patterns)]
+        git = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True, timeout=60)
+        found, page = [], None
+        while page is None or page.next_token:
+            page = clone.diff_page(exclude=patterns, limit=2, token=page and page.next_token)
+            found += [it.path for it in page.differences]
+        assert found == git.stdout.decode().split("\0")[:-1], patterns
+
+
+@pytest.mark.parametrize("exclude", ["*.o", [""], ["# no"], [3], ["a\\"], ["x" * 70_000]])
+def test_bad_patterns_are_refused(clone, exclude):
+    with pytest.raises(holdfast.InvalidArgument, match="pattern"):
+        clone.merge(exclude=exclude)
