@@ -79,6 +79,17 @@ def test_a_conflict_is_resolved_and_merged(attach, volume, clone):
     assert volume.get("a.txt") == b"mine and theirs\n"
 
 
+def test_an_undone_pull_deletes_nothing_in_the_origin(attach, volume, clone):
+    agent = attach(clone.name)
+    volume.put("b.txt", b"theirs")
+    agent.pull()
+    agent.undo()
+    assert not clone.exists("b.txt")
+    agent.write(path="c.txt", content="mine")
+    agent.merge()
+    assert [it.path for it in volume.list()] == ["a.txt", "b.txt", "c.txt"]
+
+
 def test_a_long_report_is_continued_without_a_second_merge(attach, volume, clone):
     names = [f"{n:03}{'x' * 200}" for n in range(200)]
     volume.batch.put(dict.fromkeys(names, b"theirs"))
