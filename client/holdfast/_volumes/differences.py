@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 
 from holdfast._volumes import patches
 from holdfast._volumes.data.reading import Reader
-from holdfast._volumes.merging.ignores import Ignores
+from holdfast._volumes.ignores import Ignores
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.operations import only
 from holdfast._volumes.values import Entry, entry_of

@@ -9,14 +9,14 @@ from typing import Literal
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.differences import Diff, DiffPage, State, checked_paths, read_diff
-from holdfast._volumes.listings import Listings
-from holdfast._volumes.merging.ignores import (
+from holdfast._volumes.ignores import (
     IGNORE_FILE,
     PATTERN_BYTES_MAX,
     Ignores,
     checked_patterns,
     patterns_in,
 )
+from holdfast._volumes.listings import Listings
 from holdfast._volumes.merging.run import MergeReport, run_merge
 from holdfast._volumes.namespace import volume_request
 from holdfast._volumes.values import info_of

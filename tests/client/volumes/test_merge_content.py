@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 import holdfast
-from holdfast._volumes.merging import run
+from holdfast._volumes.merging.contents import Contents
 from holdfast_metanode.state import tables
 from holdfast_proto import command_pb2 as records
 from tests.client.volumes.test_merge import LARGE, conflicts_of, contents
@@ -116,7 +116,7 @@ def test_more_questions_than_fit_one_step_survive_an_interruption(in_process, or
     clone = origin.clone("clone")
     origin.batch.put(dict.fromkeys(paths, b"A\n\nb\n"))
     clone.batch.put(dict.fromkeys(paths, b"a\n\nB\n"))
-    calls, answer = [], run.answer_for_files
+    calls, answer = [], Contents.answers
 
     def answer_late(*arguments):
         calls.append(None)
@@ -125,7 +125,7 @@ def test_more_questions_than_fit_one_step_survive_an_interruption(in_process, or
             in_process.rig.apply(change_leases=records.LeaseCommand(expired=expired))
         return answer(*arguments)
 
-    monkeypatch.setattr(run, "answer_for_files", answer_late)
+    monkeypatch.setattr(Contents, "answers", answer_late)
     assert len(clone.merge().combined) == 230 and len(calls) == 5
     assert {*origin.batch.get(paths)} == {b"A\n\nB\n"}
 
@@ -148,6 +148,36 @@ def test_an_edit_follows_a_file_that_the_origin_has_moved(origin, clone):
     assert origin.get("lib/app.py") == clone.get("app.py") + b"origin\n"
     assert origin.get("lib/new.py") == clone.get("new.py") and origin.get("lib/a") == b"edited"
     assert not origin.exists("dir") and not origin.exists("app.py")
+
+
+@pytest.mark.usefixtures("steps")
+@pytest.mark.parametrize("is_written_again", [True, False])
+@pytest.mark.parametrize("mover", ["clone", "origin"])
+def test_a_text_that_was_moved_and_edited_is_found_by_its_lines(
+    origin, clone, mover, is_written_again
+):
+    """The file comes from an earlier merge, so that each side has its own inode for it."""
+    clone.batch.put({"text": LINES, "nearly": LINES[:2000]})
+    clone.merge()
+    moving, other = (clone, origin) if mover == "clone" else (origin, clone)
+    moving.rename("text", "lib/moved")
+    moving.put("lib/unrelated", LINES[:1500])
+    if is_written_again:
+        edit(moving, 1, "lib/moved")
+    edit(other, 200, "text")
+    expected = moving.get("lib/moved").replace(b"line 200\n", b"%s 200\n" % other.name.encode())
+    assert not clone.merge().conflicts
+    assert origin.get("lib/moved") == expected and not origin.exists("text")
+
+
+def test_an_edit_does_not_follow_another_file_that_resembles_a_deleted_one(origin):
+    origin.put("nearly", LINES[:2000])
+    clone = origin.clone("clone")
+    origin.delete("nearly")
+    origin.rename("app.py", "moved")
+    edit(origin, 1, "moved")
+    edit(clone, 100, "nearly")
+    assert conflicts_of(clone) == {"nearly": "changed in the clone, and gone from the origin"}
 
 
 @pytest.mark.parametrize("prefer", ["clone", "origin"])
@@ -282,7 +312,7 @@ def test_a_resolved_conflict_merges_with_what_the_origin_changes_later(origin, c
     assert b"+origin 1\n" in incoming.patch(next(incoming))
     clone.put("app.py", resolved := LINES.replace(b"line 1\n", b"both 1\n"))
     edit(origin, 50)
-    with pytest.raises(holdfast.ConditionFailed, match="app.py"):
+    with pytest.raises(holdfast.ConditionFailed, match=r"app\.py"):
         clone.resolve(["app.py"], reviewed=incoming.state)
     clone.put("app.py", resolved := resolved.replace(b"line 50\n", b"origin 50\n"))
     assert len(clone.resolve(list(conflicts)).conflicts) == 2 and clone.get("app.py") == resolved

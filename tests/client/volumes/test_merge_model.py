@@ -36,7 +36,7 @@ class Family(RuleBasedStateMachine):
         self.origins, self.bases = {}, {}
         """For each clone, its origin, and each base with the merges and pulls that led to it."""
         self.applied = {"origin": frozenset()}
-        """For each volume and snapshot, the merges and pulls into it that no rollback has undone."""
+        """For each volume and snapshot, the merges and pulls that no rollback has undone."""
 
     @initialize(first=edits, is_versioned=st.booleans())
     def begin(self, first, is_versioned):
@@ -170,7 +170,7 @@ class Family(RuleBasedStateMachine):
         own, before = tree_of(source), tree_of(target)
         changed = {it for it in changed_paths(base, own) if model.is_selected(it, selected)}
         assert {it.path for it in diff(renames=False)} == changed
-        if selected and self.refuses_paths(run, diff, selected, {*base, *own}):
+        if selected and self.refuses_paths(run, diff, selected, base, own):
             return
         has_moves = any(
             it.kind == "renamed" for side in (False, True) for it in clone.diff(incoming=side)
@@ -192,7 +192,7 @@ class Family(RuleBasedStateMachine):
             assert bool(report.conflicts) == (expected is None)
         if expected is not None and (before == base or not has_moves):
             assert after == expected and not report.conflicts
-        model.check_nothing_is_lost_silently(base, taken, before, after, report.conflicts)
+        model.check_nothing_is_lost_silently(base, taken, before, after, report)
         winner = {"clone": clone, "origin": origin, None: None}[prefer]
         self.check_winner(*map(model.places, (base, taken, before, after)), winner, source)
 
@@ -206,9 +206,9 @@ class Family(RuleBasedStateMachine):
         if winner in (None, source_volume):
             assert source.keys() - base.keys() <= result.keys()
 
-    def refuses_paths(self, run, diff, selected, paths):
+    def refuses_paths(self, run, diff, selected, base, own):
         """Paths must exist, and must not split a rename. A whole diff must explain the refusal."""
-        known = {it.rstrip("/") for path in paths for it in (path, *model.above(path))}
+        known = {it.rstrip("/") for path in {*base, *own} for it in (path, *model.above(path))}
         if not known.issuperset(selected):
             with pytest.raises(holdfast.NotFound):
                 run()
@@ -217,6 +217,7 @@ class Family(RuleBasedStateMachine):
             run(prefer="origin", dry_run=True)
         except holdfast.FailedPrecondition:
             sources = [it.before.path for it in diff(paths=None) if it.kind == "renamed"]
+            sources += [it for it in base if base[it] != own.get(it) and base[it] in own.values()]
             assert any(
                 model.is_selected(source, selected) or any(it.startswith(source) for it in selected)
                 for source in sources

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cache, partial
 from typing import NamedTuple
 
 from holdfast._volumes.data.reading import Layout
-from holdfast._volumes.merging.trees import BASE, SOURCE, TARGET, Tree, Trees
+from holdfast._volumes.merging.similar import MovedTexts
+from holdfast._volumes.merging.trees import BASE, SOURCE, TARGET, TEXT_BYTES_MAX, Tree, Trees
 from holdfast_proto import namespace_pb2 as ns
 
-_TEXT_BYTES_MAX = 1 << 20
 _COMPARED_BYTES_MAX = 1 << 30
 """Larger files are not read to find out whether they are equal, as writers are waiting."""
 _CHUNK_BYTES = 4 << 20
@@ -24,44 +25,64 @@ class _File(NamedTuple):
     """None for a file that is too large to be merged as text."""
 
 
-def answer_for_files(trees: Trees, questions: Sequence[ns.MergeQuestion]) -> Iterator[_Answer]:
-    """Yields an answer for each question."""
-    for first in range(0, len(questions), _FILES_AT_ONCE):
-        some = questions[first : first + _FILES_AT_ONCE]
-        paths, target_paths = [it.path for it in some], [it.target_path for it in some]
-        sides = _load(trees, BASE, paths), _load(trees, SOURCE, paths)
-        for question, *files in zip(some, *sides, _load(trees, TARGET, target_paths), strict=True):
-            answer = _answer(trees, question.target_path, *files)
-            answer.path = question.path
-            yield answer
+class Contents:
+    """Answers the questions of one merge."""
 
+    def __init__(self, trees: Trees) -> None:
+        self._trees = trees
+        self._moved = cache(partial(MovedTexts, trees))
 
-def _load(trees: Trees, tree: Tree, paths: list[str]) -> list[_File | None]:
-    layouts = trees.open(tree, paths)
-    small = [(it, 0, it.size) for it in layouts if it and it.size <= _TEXT_BYTES_MAX]
-    contents = iter(trees.read(tree, small))
-    return [
-        _File(tree, it, next(contents) if it.size <= _TEXT_BYTES_MAX else None) if it else None
-        for it in layouts
-    ]
-
-
-def _answer(
-    trees: Trees, path: str, base: _File | None, source: _File | None, target: _File | None
-) -> _Answer:
-    if _is_equal(trees, source, target) or _is_equal(trees, base, source):
-        return _Answer(verdict=_Answer.KEEP)
-    if _is_equal(trees, base, target):
-        return _Answer(verdict=_Answer.TAKE)
-    texts = [it.content for it in (base, target, source) if it and it.content is not None]
-    if len(texts) == 3:
-        from holdfast._volumes.merging.text import merged_text
-
-        if (merged := merged_text(*texts)) is not None:
-            return (
-                _Answer(verdict=_Answer.KEEP) if merged == texts[1] else trees.written(path, merged)
+    def answers(self, questions: Sequence[ns.MergeQuestion]) -> Iterator[_Answer]:
+        for first in range(0, len(questions), _FILES_AT_ONCE):
+            some = questions[first : first + _FILES_AT_ONCE]
+            paths, target_paths = [it.path for it in some], [it.target_path for it in some]
+            sides = (
+                self._load(BASE, paths),
+                self._load(SOURCE, paths),
+                self._load(TARGET, target_paths),
             )
-    return _Answer(verdict=_Answer.CONFLICT)
+            for question, *files in zip(some, *sides, strict=True):
+                answer = self._answer(question.target_path, *files)
+                answer.path = question.path
+                yield answer
+
+    def _load(self, tree: Tree, paths: list[str]) -> list[_File | None]:
+        layouts = self._trees.open(tree, paths)
+        small = [(it, 0, it.size) for it in layouts if it and it.size <= TEXT_BYTES_MAX]
+        contents = iter(self._trees.read(tree, small))
+        return [
+            _File(tree, it, next(contents) if it.size <= TEXT_BYTES_MAX else None) if it else None
+            for it in layouts
+        ]
+
+    def _answer(
+        self, path: str, base: _File | None, source: _File | None, target: _File | None
+    ) -> _Answer:
+        trees, moved_to = self._trees, None
+        if _is_equal(trees, source, target) or _is_equal(trees, base, source):
+            return _Answer(verdict=_Answer.KEEP)
+        if _is_equal(trees, base, target):
+            return _Answer(verdict=_Answer.TAKE)
+        if base and base.content is not None and not (source and target):
+            side = TARGET if source else SOURCE
+            if moved_to := self._moved(side).destination(path):
+                (moved,) = self._load(side, [moved_to])
+                source, target = source or moved, target or moved
+        texts = [it.content for it in (base, target, source) if it and it.content is not None]
+        merged = _merged(*texts) if len(texts) == 3 else None
+        if merged is None:
+            return _Answer(verdict=_Answer.CONFLICT)
+        if merged == texts[1] and not moved_to:
+            return _Answer(verdict=_Answer.KEEP)
+        answer = trees.written(moved_to or path, merged)
+        answer.moved_to = moved_to or ""
+        return answer
+
+
+def _merged(base: bytes, ours: bytes, theirs: bytes) -> bytes | None:
+    from holdfast._volumes.merging.text import merged_text  # libgit2 takes long to load.
+
+    return merged_text(base, ours, theirs)
 
 
 def _is_equal(trees: Trees, first: _File | None, second: _File | None) -> bool:

@@ -7,11 +7,12 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import cached_property
 from time import monotonic
 
 from holdfast._meta import metadata_methods as methods
-from holdfast._volumes.merging.contents import answer_for_files
-from holdfast._volumes.merging.ignores import Ignores
+from holdfast._volumes.ignores import Ignores
+from holdfast._volumes.merging.contents import Contents
 from holdfast._volumes.merging.repositories import answer_for_repository
 from holdfast._volumes.merging.trees import Trees
 from holdfast._volumes.namespace import Namespace
@@ -58,7 +59,7 @@ def run_merge(
     while True:
         try:
             with ExitStack() as held:
-                report, state = _Attempt(namespace, request, end_s, held).run(ignores)
+                report, state = _Attempt(namespace, request, ignores, end_s, held).run()
             break
         except _InterruptedError:
             if monotonic() > end_s:
@@ -88,41 +89,48 @@ class _Attempt:
     """One run of a merge from its first step on."""
 
     def __init__(
-        self, namespace: Namespace, request: ns.MergeRequest, end_s: float, held: ExitStack
+        self,
+        namespace: Namespace,
+        request: ns.MergeRequest,
+        ignores: Ignores,
+        end_s: float,
+        held: ExitStack,
     ) -> None:
         self._namespace, self._request, self._end_s, self._held = namespace, request, end_s, held
         request.is_continued = False
         self._input = ns.MergeInput()
         self._found = ns.MergeOutcome()
         self._notes: dict[str, str] = {}
-        self._trees: Trees | None = None
+        self._ignores = ignores
         self._stepped_s = 0.0
 
-    def run(self, ignores: Ignores) -> tuple[MergeReport, str]:
-        if ignores.has_patterns:
-            outcome = self._step(is_incomplete=True)
-            self._give(self._trees_of(outcome).excluded(ignores))
+    def run(self) -> tuple[MergeReport, str]:
+        if self._ignores.has_patterns:
+            self._step(is_incomplete=True)
+            self._give(self._trees.excluded())
         while (outcome := self._step()).state != outcome.FINISHED:
             if outcome.questions:
-                self._give(self._answers(self._trees_of(outcome), outcome.questions))
+                self._give(self._answers(outcome.questions))
         found = self._found
         conflicts = dict(sorted((it.path, it.reason) for it in found.conflicts))
         combined, excluded = (tuple(sorted({*it})) for it in (found.combined, found.excluded))
         report = MergeReport(outcome.changes, conflicts, combined, excluded, self._notes)
         return report, outcome.source_state
 
-    def _trees_of(self, outcome: ns.MergeOutcome) -> Trees:
-        self._trees = self._trees or Trees(self._namespace, outcome, self._keep_alive, self._held)
-        return self._trees
+    @cached_property
+    def _trees(self) -> Trees:
+        return Trees(self._namespace, self._found, self._keep_alive, self._held, self._ignores)
 
-    def _answers(
-        self, trees: Trees, questions: Sequence[ns.MergeQuestion]
-    ) -> Iterator[ns.MergeAnswer]:
+    @cached_property
+    def _contents(self) -> Contents:
+        return Contents(self._trees)
+
+    def _answers(self, questions: Sequence[ns.MergeQuestion]) -> Iterator[ns.MergeAnswer]:
         for directory in (it.path for it in questions if it.path.endswith("/")):
-            answers, note = answer_for_repository(trees, directory)
+            answers, note = answer_for_repository(self._trees, directory)
             self._notes |= {directory: note} if note else {}
             yield from answers
-        yield from answer_for_files(trees, [it for it in questions if not it.path.endswith("/")])
+        yield from self._contents.answers([it for it in questions if not it.path.endswith("/")])
 
     def _give(self, inputs: Iterator[str] | Iterator[ns.MergeAnswer]) -> None:
         """Collects input for the next step, and sends it ahead whenever it fills a step."""

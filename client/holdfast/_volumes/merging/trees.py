@@ -10,7 +10,7 @@ from holdfast._volumes.batcher import checked
 from holdfast._volumes.data.reading import Layout, Reader
 from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.differences import Difference, read_diff
-from holdfast._volumes.merging.ignores import Ignores
+from holdfast._volumes.ignores import Ignores
 from holdfast._volumes.namespace import Namespace, volume_request
 from holdfast.errors import Expired, IsADirectory, NotFound
 from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX
@@ -18,6 +18,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 Tree = ns.MergeTree.ValueType
 BASE, SOURCE, TARGET = ns.MERGE_TREE_BASE, ns.MERGE_TREE_SOURCE, ns.MERGE_TREE_TARGET
+TEXT_BYTES_MAX = 1 << 20
+"""Larger files are not merged by lines."""
 _Kind = ns.ReadOperation
 
 
@@ -34,9 +36,10 @@ class Trees:
         outcome: ns.MergeOutcome,
         keep_alive: Callable[[], None],
         held: ExitStack,
+        ignores: Ignores,
     ) -> None:
         self._namespace, self._keep_alive, self._held = namespace, keep_alive, held
-        self.source_name = outcome.source
+        self.source_name, self._ignores = outcome.source, ignores
         source, self._target = (
             namespace.call(methods.DESCRIBE_VOLUME, volume_request(it))
             for it in (outcome.source, outcome.target)
@@ -72,20 +75,24 @@ class Trees:
         query = self._query(_Kind.DIFF, later, "")
         query.earlier_merge_tree, query.ignores_renames = earlier, True
         query.paths.append(directory)
-        yield from self._walk(query, Ignores([], has_caches=False), [])
+        yield from self._walk(query, Ignores([], has_caches=False), None)
 
-    def excluded(self, ignores: Ignores) -> Iterator[str]:
-        """Yields the outermost excluded paths under which the source has changed something."""
-        query = self._query(_Kind.DIFF, SOURCE, "")
+    def changes(self, tree: Tree, excluded: list[str] | None = None) -> Iterator[Difference]:
+        """Compares a side with the base, and adds what it leaves out to `excluded`."""
+        query = self._query(_Kind.DIFF, tree, "")
         query.earlier_merge_tree = BASE
-        query.caches.extend(ignores.caches)
+        query.caches.extend(self._ignores.caches)
+        return self._walk(query, self._ignores, excluded)
+
+    def excluded(self) -> Iterator[str]:
+        """Yields the outermost excluded paths under which the source has changed something."""
         excluded: list[str] = []
-        for _ in self._walk(query, ignores, excluded):
+        for _ in self.changes(SOURCE, excluded):
             pass
         yield from dict.fromkeys(excluded)
 
     def _walk(
-        self, query: ns.ReadOperation, ignores: Ignores, excluded: list[str]
+        self, query: ns.ReadOperation, ignores: Ignores, excluded: list[str] | None
     ) -> Iterator[Difference]:
         def exists(path: str) -> bool:
             return self.open(SOURCE, [path]) != [None]

@@ -54,6 +54,8 @@ def store_input(step: Step, given: ns.MergeInput) -> None:
             plan.put(Table.ABOVE_EXCLUDED, directory)
     for answer in given.answers:
         path = encode_literal(answer.path)
+        if answer.moved_to and step.source.exact(path):
+            plan.put(Table.TARGET_MOVES, path, encode_file_path(answer.moved_to))
         if not answer.is_in_repository:
             plan.put(Table.ANSWERS, path, answer.SerializeToString())
         elif plan.get(Table.KEPT, repository_of(path) or b""):

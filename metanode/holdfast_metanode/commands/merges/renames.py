@@ -51,7 +51,10 @@ class Renames:
             return False
         if step.progress.settles and self._would_split_unit(old, path):
             return False
-        is_deleted = not self._is_in_target(base.find(old))
+        is_deleted = not self._is_in_target(before := base.find(old))
+        is_unknown = step.progress.settles and before.number > step.clone.origin_inode_last
+        if is_deleted and is_unknown and target.exact(old):
+            return False  # Only its content can tell whether the target has edited the same file.
         parent = split(path)[0]
         has_same_parents = target.deepest_directory(parent)[0] >= base.deepest_directory(parent)[0]
         if not _is_free(target, path) or not (is_deleted or has_same_parents):

@@ -70,8 +70,9 @@ class SettlingChanges(Changes):
         """A file that one side has only written again gives way to the other side's deletion."""
         path, before, after, _ = change
         if before and (survivor := found or after) and not (found and after):
-            answer = self._plan.answer(path).verdict
-            is_equal = is_known_equal(before, survivor) or answer != _Answer.CONFLICT
+            answer = self._plan.answer(path)
+            is_equal = answer.verdict in (_Answer.KEEP, _Answer.TAKE) and not answer.moved_to
+            is_equal = is_equal or is_known_equal(before, survivor)
             if is_equal and has_same_attributes(before, survivor):
                 return after is None
         return super()._applies(change, found)
@@ -86,8 +87,31 @@ class SettlingChanges(Changes):
             self._delete_missing(before)
         elif not self._stays(before):
             self._drop_caches(path if path.endswith(b"/") else split(path)[0])
-            if not self._holds_excluded(path):
+            if not (self._holds_excluded(path) or self._moves_with_edits(before)):
                 super()._delete(change)
+
+    def _moves_with_edits(self, before: Node) -> bool:
+        """Moves a file that the target has edited to where the client has found it in the source.
+        Returns whether it could."""
+        step, target, answer = self._step, self._target, self._plan.answer(before.path)
+        after = self._source.exact(answer.moved_to.encode()) if answer.moved_to else None
+        found = target.tree.exact(before.path)
+        if not (after and found) or answer.verdict != _Answer.WRITE or found.inode.links > 1:
+            return False
+        result = combined_attributes(before, after, found)
+        is_free = not target.tree.exact(after.path) and self._replaced_by(after) == []
+        if not (result and is_free and step.selection.includes(after.path)):
+            return False
+        if self._moves.in_target(before):  # The file that has the name now is another one.
+            return False
+        target.require(before.path, Action.DELETE_CURRENT)
+        self._make_way(after.path)
+        target.write(after.path, answer, result)
+        target.delete(found)
+        self._plan.put(Table.KEPT, after.path)
+        step.outcome.combined.append(after.path.decode())
+        step.overwrites(before.path)
+        return True
 
     def _delete_missing(self, before: Node) -> None:
         """Neither side has the path, which is a conflict unless both have done the same with it."""
