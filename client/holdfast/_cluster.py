@@ -250,7 +250,7 @@ class Cluster(LazySession, SqlClient, VectorIndexes, Closing):
 
     def volumes(self) -> list[str]:
         """Returns the sorted names of the volumes that this client's key can access."""
-        return [record.name for record in self._namespace().volume_records()]
+        return [record.name for record in self._namespace().volume_records(needs_only_ids=True)]
 
     def describe_volumes(self) -> list[VolumeInfo]:
         """Returns the settings and usage of the volumes that this client's key can access."""

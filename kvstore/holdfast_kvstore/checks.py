@@ -9,6 +9,8 @@ from holdfast_kvstore.cluster.spaces import check_name_length
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.policies import LIMITS
 
+_LIFETIME_S_MAX = 100 * 365 * 86_400
+
 
 def check_deadline(what: str, seconds: float) -> None:
     """Raises InvalidArgument unless `seconds` is a deadline that the block protocol can carry."""
@@ -29,6 +31,13 @@ def checked_ms(what: str, seconds: float, most_ms: int) -> int:
     except (TypeError, ValueError):
         pass
     raise InvalidArgument(f"{what} is {seconds!r}, it must be 0 to {most_ms // 1000} seconds")
+
+
+def lifetime_ms(what: str, seconds: object) -> int:
+    """Converts seconds to milliseconds. Raises InvalidArgument, naming the argument `what`."""
+    if not isinstance(seconds, int | float) or not 0 < seconds <= _LIFETIME_S_MAX:
+        raise InvalidArgument(f"{what} is {seconds!r}, it must be above 0 s, up to 100 years")
+    return max(1, round(seconds * 1000))
 
 
 def check_integer(what: str, value: SupportsIndex, least: int, most: int) -> None:

@@ -168,6 +168,17 @@ def test_changes_are_resumed_and_followed(storage):
         next(followed)
 
 
+def test_a_clone_has_an_expiry_and_a_limit_on_its_growth(storage):
+    name = f"{storage.volume}-task"
+    storage.Put(path="f", data=b"old")
+    clone = storage.CloneVolume(clone=name, expires_in_ms=7_200_000, added_bytes=5)
+    assert (clone.expires_at_ms - clone.last_used_at_ms, clone.quota_bytes) == (7_200_000, 8)
+    storage.Put(volume=name, path="f", data=b"new")
+    assert storage.DescribeVolume(volume=name).has_unmerged_work
+    assert storage.UpdateVolume(volume=name, quota_files=5).expires_at_ms == clone.expires_at_ms
+    assert storage.UpdateVolume(volume=name, expires_in_ms=0).expires_at_ms == 0
+
+
 def test_snapshots_clones_rollback_and_check(storage):
     snapshot, clone = f"{storage.volume}@monday", f"{storage.volume}-clone"
     storage.Put(path="f", data=b"old" * 1000)

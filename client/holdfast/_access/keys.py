@@ -9,11 +9,10 @@ from holdfast._access.rules import AccessRule, checked_texts
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.checks import check_lookup_name, check_text
+from holdfast_kvstore.checks import check_lookup_name, check_text, lifetime_ms
 from holdfast_kvstore.objects.access import RULES_MARKER, token_of
 from holdfast_proto import namespace_pb2 as ns
 
-_LIFETIME_S_MAX = 100 * 365 * 86_400
 _NAMES = ("volumes", "prefixes", "spaces", "topics", "groups")
 
 
@@ -147,13 +146,6 @@ class AccessKeys:
         if key_id.startswith("hf"):  # A secret must not reach error messages or the audit log.
             raise InvalidArgument("that is a secret token: pass the key's id, which starts with HF")
         self._namespace.change(methods.REVOKE_ACCESS_KEY, ns.AccessKeyRequest(id=key_id))
-
-
-def lifetime_ms(what: str, seconds: object) -> int:
-    """Converts seconds to milliseconds. Raises InvalidArgument, naming the argument `what`."""
-    if not isinstance(seconds, int | float) or not 0 < seconds <= _LIFETIME_S_MAX:
-        raise InvalidArgument(f"{what} is {seconds!r}, it must be above 0 s, up to 100 years")
-    return max(1, round(seconds * 1000))
 
 
 def _scope(**lists: Iterable[str] | None) -> ns.AccessScope:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from holdfast._access.keys import AccessKey, key_of, lifetime_ms, scope_of_rules
+from holdfast._access.keys import AccessKey, key_of, scope_of_rules
 from holdfast._access.rules import AccessRule, checked_texts
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.admin import DEADLINE_S
@@ -14,7 +14,7 @@ from holdfast._meta.credentials import TenantCredential
 from holdfast._meta.tls import Tls, pems_of
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.checks import check_text, lifetime_ms
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.objects.access import ANY_TENANT
 from holdfast_kvstore.security.roles import SESSION_BYTES, parse_token, role_arn, split_role

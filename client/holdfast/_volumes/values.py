@@ -184,6 +184,15 @@ class VolumeInfo:
     """Whether the key covers only some paths. Usage, quotas and `snapshots` are then 0."""
     is_checkpoint: bool = False
     """Whether a key without `manage` took this snapshot. Such a key can use only those."""
+    expires_at_ms: int = 0
+    """When a clone expires, or 0. See `Volume.clone`."""
+    expires_unmerged: bool = False
+    """Whether the expiry also deletes unmerged work."""
+    last_used_at_ms: int = 0
+    """When a clone was last changed, mounted or merged. `Volume.update` does not report it."""
+    has_unmerged_work: bool | None = None
+    """Whether a clone may have changes that its origin lacks, apart from caches. It is None for
+    other volumes, for a key for folders, and in the result of `Volume.update`."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -212,6 +221,12 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         is_encrypted=record.is_encrypted,
         hides_usage=record.hides_usage,
         is_checkpoint=record.is_checkpoint,
+        expires_at_ms=record.expiry.at_ms,
+        expires_unmerged=record.expiry.includes_unmerged,
+        last_used_at_ms=record.last_used_at_ms,
+        has_unmerged_work=(
+            record.has_unmerged_work if record.HasField("has_unmerged_work") else None
+        ),
     )
 
 

@@ -36,7 +36,7 @@ from holdfast.errors import (
     FailedPrecondition,
     NotFound,
 )
-from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.checks import check_integer, lifetime_ms
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.names import check_volume_name, encode_prefix
 from holdfast_proto import namespace_pb2 as ns
@@ -184,6 +184,8 @@ class Volume(Review):
         audit: str | None = None,
         redundancy: str | None = None,
         force: bool = False,
+        expires_in: float | None = None,
+        expire_unmerged: bool = False,
     ) -> VolumeInfo:
         """Changes the settings that are given. They are as for `Cluster.volume`.
 
@@ -192,12 +194,16 @@ class Volume(Review):
         New data takes a new `redundancy` at once. The cluster re-encodes the rest in the
         background, with snapshots, versions and uploads, until `info().reencoding` is None.
         Only the tenant's own API key can lower the number of failures that a volume tolerates.
+
+        `expires_in` and `expire_unmerged` are as for `clone`, and together replace a clone's
+        expiry. `expires_in=0` removes it.
         """
         request = self._request(
             quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept
         )
         set_audit_level(request, audit)
         set_redundancy(request, redundancy, force)
+        _set_expiry(request, expires_in, expire_unmerged)
         return self._noted(self._change(methods.UPDATE_VOLUME, request))
 
     def _noted(self, record: ns.VolumeRecord) -> VolumeInfo:
@@ -235,14 +241,39 @@ class Volume(Review):
         self._change(methods.ROLLBACK_VOLUME, self._request(snapshot))
 
     def clone(
-        self, name: str, *, quota_bytes: int | None = None, quota_files: int | None = None
+        self,
+        name: str,
+        *,
+        quota_bytes: int | None = None,
+        quota_files: int | None = None,
+        added_bytes: int | None = None,
+        added_files: int | None = None,
+        expires_in: float | None = None,
+        expire_unmerged: bool = False,
     ) -> Volume:
         """Creates a writable copy of this volume or snapshot in constant time, and returns it.
 
+            volume.clone("task-17", added_bytes=1 << 30, expires_in=7200)
+
         The clone shares the data, has no snapshots, and starts its own change log.
+
+        Args:
+            name: The name of the new volume.
+            quota_bytes: A limit on the size of all its files, shared or not.
+            quota_files: A limit on the number of all its files.
+            added_bytes: Lowers `quota_bytes` to the size at cloning plus this.
+            added_files: Lowers `quota_files` to the number at cloning plus this.
+            expires_in: Seconds after which the cluster deletes the clone with its snapshots, once
+                it has no unmerged work, no mounts and no clones. By default it never does.
+            expire_unmerged: Let it expire even if it has unmerged work.
         """
         check_volume_name("volume", name)
         request = self._request(name, quota_bytes=quota_bytes, quota_files=quota_files)
+        for setting, added in (("added_bytes", added_bytes), ("added_files", added_files)):
+            if added is not None:
+                check_integer(setting, added, 1, 2**63 - 1)
+                setattr(request, setting, added)
+        _set_expiry(request, expires_in, expire_unmerged)
         return Volume(self._namespace, self._namespace.change(methods.CLONE_VOLUME, request))
 
     def check(self, progress: Callable[[int, int], None] | None = None) -> CheckReport:
@@ -291,6 +322,12 @@ class Volume(Review):
 
     def __repr__(self) -> str:
         return f"<Volume {self.name!r}: {self.redundancy}>"
+
+
+def _set_expiry(request: ns.VolumeRequest, expires_in: float | None, unmerged: bool) -> None:
+    if expires_in is not None:
+        request.lifetime_ms = 0 if expires_in == 0 else lifetime_ms("expires_in", expires_in)
+    request.expires_unmerged = unmerged
 
 
 class VolumeAio:

@@ -31,6 +31,7 @@ from holdfast_gateways.fuse.handover.predecessor import hand_over
 from holdfast_gateways.fuse.handover.successor import take_over
 from holdfast_gateways.fuse.memory import Budget, evict_inodes
 from holdfast_gateways.fuse.mounted import MountedVolume
+from holdfast_gateways.fuse.presence import Presence
 from holdfast_gateways.fuse.requests import READERS
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_kvstore.runtime.files import raise_descriptor_limit
@@ -58,6 +59,11 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
     configure_logging()
     # Raise the limit on descriptors, because each open file that is unlinked may need one.
     raise_descriptor_limit()
+    with contextlib.closing(Presence(volume)):
+        _serve(volume, config, on_ready)
+
+
+def _serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None]) -> None:
     mount, terms = _open(volume, config)
     metrics = GatewayMetrics("mount", config.metrics)
     file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)

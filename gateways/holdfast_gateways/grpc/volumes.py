@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from holdfast import Volume
 from holdfast.errors import HoldfastError
@@ -34,7 +35,13 @@ def _list(call: Call, request: pb.ListVolumesRequest) -> Iterator[pb.Volume]:
 
 
 def _update(volume: Volume, request: pb.UpdateVolumeRequest) -> pb.Volume:
-    return message_of(pb.Volume, volume.update(**given(request, *_QUOTAS, "changes_kept", "audit")))
+    settings = given(request, *_QUOTAS, "changes_kept", "audit")
+    return message_of(pb.Volume, volume.update(**settings, **_expiry(request)))
+
+
+def _expiry(request: pb.CloneVolumeRequest | pb.UpdateVolumeRequest) -> dict[str, Any]:
+    expires_in = request.expires_in_ms / 1000 if request.HasField("expires_in_ms") else None
+    return {"expires_in": expires_in, "expire_unmerged": request.expire_unmerged}
 
 
 def _delete(call: Call, request: pb.DeleteVolumeRequest) -> pb.Done:
@@ -56,7 +63,8 @@ def _rollback(volume: Volume, request: pb.SnapshotRequest) -> pb.Done:
 
 
 def _clone(volume: Volume, request: pb.CloneVolumeRequest) -> pb.Volume:
-    return _created(volume.clone(request.clone, **given(request, *_QUOTAS)))
+    quotas = given(request, *_QUOTAS, "added_bytes", "added_files")
+    return _created(volume.clone(request.clone, **quotas, **_expiry(request)))
 
 
 def _check(call: Call, request: pb.VolumeName) -> pb.CheckVolumeReply:

@@ -16,6 +16,7 @@ from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.rollback import may_delete_chunks
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
+from holdfast_metanode.controller.clone_expiry import CloneExpiry
 from holdfast_metanode.controller.reencoding.reencoder import Reencoder
 from holdfast_metanode.controller.reencoding.releaser import Releaser
 from holdfast_metanode.controller.topics.compactor import Compactor
@@ -81,6 +82,7 @@ class Collector:
         jobs: dict[str, Callable[[], Awaitable[float | None]]] = {
             "compact_topics": Compactor(self._member, self.counts).step,
             **{name: partial(self._paced, step) for name, step in steps.items()},
+            "expire_clones": CloneExpiry(self._member).step,
             "reencode": Reencoder(self._member, self.counts).step,
             "release_copies": Releaser(self._member).step,
         }

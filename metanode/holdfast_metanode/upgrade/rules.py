@@ -24,6 +24,7 @@ _LEASES_AND_UNDELETE = frozenset(
     for name in ("ACQUIRE_LEASE", "EXTEND_LEASE", "RESUME_LEASE", "RELEASE_LEASE", "UNDELETE")
 )
 _NEW_TOPIC_SETTINGS = frozenset(("function_hold_ms", "table_mode", "table_schema_registry"))
+_NEW_VOLUME_FIELDS = ("lifetime_ms", "expires_unmerged", "added_bytes", "added_files")
 NEW_REPORT_FIELDS = ("error_rows", "error_example", "reparsed_at_ms", "activity")
 """The fields of a `TableReport` that need the rule `tracks_error_rows`."""
 
@@ -80,6 +81,8 @@ class Rules:
     """A restore raises the level without RaiseLevel, so it adds the fitted spaces itself."""
     checks_ranges: bool = _since(11)
     """An update can depend on the ranges that it writes, instead of on the whole file."""
+    expires_clones: bool = _since(11)
+    """A clone stores when it was mounted, and how often it was cloned."""
     holds_for_functions: bool = _since(11)
     """Functions hold back their topics' retention, and their triggers order the events of trees."""
     keeps_modes: bool = _since(11)
@@ -147,6 +150,9 @@ def level_of(command: Command) -> int:
         is_new = any(it.name in NEW_REPORT_FIELDS for it, _ in command.report_table.ListFields())
     elif name == "merge_volume":
         is_new = any(map(command.merge_volume.request.HasField, ("options", "input")))
+    elif name in ("clone_volume", "update_volume"):
+        fields_given = getattr(command, name).request.ListFields()
+        is_new = any(it.name in _NEW_VOLUME_FIELDS for it, _ in fields_given)
     elif name == "delete_volume":
         is_new = bool(command.delete_volume.request.if_state)
     elif name == "recovery":

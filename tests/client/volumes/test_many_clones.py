@@ -31,9 +31,10 @@ def test_only_further_clones_are_refused(in_process, monkeypatch):
     monkeypatch.setattr(layers, "CLONE_LAYERS_MAX", 10)
     origin = in_process.volume("project", create=True)
     waiting = origin.clone("waiting")
+    for number in range(9):
+        run_task(in_process, origin, number)
     with pytest.raises(holdfast.QuotaExceeded, match=r"volume list.*volume delete.*--expires-in"):
-        for number in range(12):
-            run_task(in_process, origin, number)
+        origin.clone("one-more")
     waiting.put("late", b"work")
     waiting.merge()
     assert origin.snapshot("export").get("late") == b"work"

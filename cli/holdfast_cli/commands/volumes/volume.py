@@ -42,9 +42,11 @@ from holdfast_cli.output.reencoding import (
     wait_for_reencoding,
 )
 from holdfast_kvstore.objects.names import split_volume_name
+from holdfast_kvstore.settings.option_parsers import size, time_option
 
 app = typer.Typer(help="Manage volumes, the file trees of a tenant.")
 _COLUMNS = ("volume", "size", "files", "snapshots", "redundancy", "quota", "created")
+_CLONE_COLUMNS = ("origin", "last use", "unmerged", "expires")
 _CHANGE_WIDTHS = (8, -19, -10)
 
 
@@ -57,6 +59,25 @@ ChangesKept = Annotated[
 Audit = Annotated[
     str | None,
     typer.Option(help="What the audit log records of its files.", metavar="off|writes|all"),
+]
+ExpiresIn = Annotated[
+    float | None,
+    time_option("Delete the clone after this time, such as 2h, once it is merged; 0: never.", 0),
+]
+ExpireUnmerged = Annotated[
+    bool, typer.Option("--expire-unmerged", help="Let it expire even with unmerged work.")
+]
+AddedBytes = Annotated[
+    int | None,
+    typer.Option(
+        "--quota-added",
+        help="Limit on the clone's growth, such as 1GiB; a plain number is MiB.",
+        parser=lambda text: size("MiB", 1)(text) << 20,
+        metavar="SIZE",
+    ),
+]
+AddedFiles = Annotated[
+    int | None, typer.Option("--files-added", help="Limit on the files that it adds.", min=1)
 ]
 
 
@@ -104,7 +125,7 @@ def list_volumes(
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """List the volumes, or the snapshots of one.
+    """List the volumes and the state of each clone, or the snapshots of one volume.
 
     Examples: [bold]holdfast volume list[/], [bold]holdfast volume list datasets[/]
     """
@@ -115,7 +136,12 @@ def list_volumes(
     elif name is None:
         has_homes = any(info.home for info in infos)
         rows = [_cells(info) + (info.home or "-",) * has_homes for info in infos]
-        table(_COLUMNS + ("home",) * has_homes, rows)
+        if has_clones := any(info.has_unmerged_work is not None for info in infos):
+            rows = [
+                (*row, info.origin or "-", *_use_cells(info))
+                for row, info in zip(rows, infos, strict=True)
+            ]
+        table(_COLUMNS + ("home",) * has_homes + _CLONE_COLUMNS * has_clones, rows)
     else:
         rows = [(*_cells(info)[:3], human_time(info.created_at_ms)) for info in infos]
         table(("snapshot", "size", "files", "created"), rows)
@@ -146,16 +172,18 @@ def update(
     redundancy: NewRedundancy = None,
     force: Force = False,
     wait: Wait = False,
+    expires_in: ExpiresIn = None,
+    expire_unmerged: ExpireUnmerged = False,
 ) -> None:
-    """Change a volume's quotas, audit level or redundancy, or the retention of its change log.
+    """Change a volume's quotas, audit level, redundancy or change log, or a clone's expiry.
 
     Examples: [bold]holdfast volume update datasets --quota 4TiB --quota-files 0[/],
     [bold]holdfast volume update datasets --redundancy ec:4+2 --wait[/]
     """
-    if {quota_bytes, quota_files, changes_kept, audit, redundancy} == {None}:
+    if {quota_bytes, quota_files, changes_kept, audit, redundancy, expires_in} == {None}:
         raise InvalidArgument(
-            "nothing to change: pass --quota, --quota-files, --changes-kept, --audit or "
-            "--redundancy"
+            "nothing to change: pass --quota, --quota-files, --changes-kept, --audit, "
+            "--redundancy or --expires-in"
         )
     with connection_of(context).cluster() as cluster:
         volume = cluster.volume(name)
@@ -166,9 +194,13 @@ def update(
             audit=audit,
             redundancy=redundancy,
             force=force,
+            expires_in=expires_in,
+            expire_unmerged=expire_unmerged,
         )
         if wait:
             info = wait_for_reencoding(volume.info)
+        elif info.origin:
+            info = volume.info()
     _print_properties(info)
 
 
@@ -213,13 +245,26 @@ def clone(
     name: Annotated[str, typer.Argument(help="The new volume's name.", callback=plain_name)],
     quota_bytes: QuotaBytes = None,
     quota_files: QuotaFiles = None,
+    added_bytes: AddedBytes = None,
+    added_files: AddedFiles = None,
+    expires_in: ExpiresIn = None,
+    expire_unmerged: ExpireUnmerged = False,
 ) -> None:
     """Create a writable copy of a volume or snapshot, in constant time.
 
-    Example: [bold]holdfast volume clone datasets@monday experiment[/]
+    Examples: [bold]holdfast volume clone datasets@monday experiment[/],
+    [bold]holdfast volume clone project task-17 --expires-in 2h --quota-added 1GiB[/]
     """
     with connection_of(context).cluster() as cluster:
-        cluster.volume(source).clone(name, quota_bytes=quota_bytes, quota_files=quota_files)
+        cluster.volume(source).clone(
+            name,
+            quota_bytes=quota_bytes,
+            quota_files=quota_files,
+            added_bytes=added_bytes,
+            added_files=added_files,
+            expires_in=expires_in,
+            expire_unmerged=expire_unmerged,
+        )
     say(f"volume {name} is ready at {SCHEME}{name}/, as a clone of {source}")
 
 
@@ -312,6 +357,15 @@ def _cells(info: VolumeInfo) -> tuple[object, ...]:
     )
 
 
+def _use_cells(clone: VolumeInfo) -> tuple[str, str, str]:
+    if clone.has_unmerged_work is None:
+        return "-", "-", "-"
+    expiry = human_time(clone.expires_at_ms) if clone.expires_at_ms else "never"
+    if clone.expires_at_ms and clone.has_unmerged_work:
+        expiry += ", even unmerged" if clone.expires_unmerged else ", if merged"
+    return human_time(clone.last_used_at_ms), "yes" if clone.has_unmerged_work else "no", expiry
+
+
 def _print_properties(info: VolumeInfo) -> None:
     deleting = ", including a tree that is being deleted" if info.is_deleting else ""
     rows = [
@@ -328,6 +382,8 @@ def _print_properties(info: VolumeInfo) -> None:
         ("audit", info.audit),
         ("created", human_time(info.created_at_ms)),
     ]
+    if info.has_unmerged_work is not None:
+        rows += zip(("last use", "unmerged work", "expires"), _use_cells(info), strict=True)
     if info.hides_usage:
         del rows[2:8]
     if info.reencoding is not None and info.reencoding.problem:

@@ -26,6 +26,7 @@ def open_session(batch: Batch, operation: ops.OpenSession, result: ns.OperationR
     locks, lease_ms = batch.locks(operation.target.volume), _checked(operation.lease_ms)
     result.session = batch.new_id()
     locks.open_session(result.session, lease_ms)
+    _note_mount(batch, operation.target.volume)
 
 
 @declare(
@@ -42,6 +43,13 @@ def renew_session(batch: Batch, operation: ops.RenewSession, result: ns.Operatio
         locks.renew_session(operation.context.session, _checked(operation.lease_ms))
     else:
         locks.end_session(operation.context.session)
+        _note_mount(batch, operation.target.volume)
+
+
+def _note_mount(batch: Batch, volume_id: int) -> None:
+    editor = batch.editor(volume_id)
+    if editor.volume.origin_id and editor.rules.expires_clones:
+        editor.volume.mounted_at_ms = batch.now_ms
 
 
 @declare(

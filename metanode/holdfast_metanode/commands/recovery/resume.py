@@ -15,6 +15,7 @@ from holdfast_metanode.state import alone, backups, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import skip_positions
+from holdfast_metanode.state.namespace.clones import postpone_expiry
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.topology.moving import settle
 from holdfast_proto import command_pb2 as records
@@ -107,6 +108,7 @@ def _skip_identifiers(change: Change, restores: int, state_of_ms: int) -> None:
             if change.rules().has_site_identities:
                 volume.revision += gap
             skip_positions(volume, gap, state_of_ms)
+            postpone_expiry(volume, change.now_ms)
             catalog.put_volume(writer, volume)
     for _, value in list(writer.scan(tables.TOPICS)):
         topic = TopicRecord.FromString(value)

@@ -71,6 +71,7 @@ def make_away(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
     old layers and correct the tenant's usage."""
     writer = change.writer
     volume.home, volume.is_away = shared.sharing.home, True
+    volume.ClearField("expiry")
     bases.set_base(writer, volume, 0)
     drop_merge(writer, volume)
     volume.layer, volume.private_rows = layers.create_layer(writer), layers.create_layer(writer)

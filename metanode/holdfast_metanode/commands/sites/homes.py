@@ -130,6 +130,7 @@ def give_way(
     kept.CopyFrom(volume)
     kept.id, kept.home, kept.origin = layers.next_id(writer), "", volume.name
     kept.origin_id = 0
+    kept.ClearField("expiry")
     bases.forget_bases(kept)
     kept.ClearField("merge")
     copy = pb.DivergedCopy(number=1, volume=records.wire_id(records.local_site(writer), volume.id))
@@ -248,5 +249,6 @@ def _localized(record: ns.VolumeRecord, away: ns.VolumeRecord) -> ns.VolumeRecor
     local.spaces[:] = away.spaces
     local.home, local.is_away = "", False
     local.origin_id = 0
+    local.ClearField("expiry")
     bases.forget_bases(local)
     return local

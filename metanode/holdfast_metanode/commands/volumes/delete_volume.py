@@ -9,6 +9,7 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.purges import keep_rules
 from holdfast_metanode.commands.sites.sharing import end_for_deletion
 from holdfast_metanode.commands.volumes.checkpoints import only_checkpoints, require_checkpoint
+from holdfast_metanode.commands.volumes.expiry import check_grounds
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import is_bound, require_history_right
@@ -43,6 +44,8 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         catalog.put_volume(writer, owner)
         _remove(writer, volume)
         return records.Result(volume=volume)
+    if is_expired := command.HasField("expired"):
+        check_grounds(change, volume, command.expired)
     require_unleased(change, volume, [DELEGATION])
     if request.if_state not in ("", state_name(volume)):
         raise ConditionFailed(f"volume {volume.name!r} was not deleted, because it has changed")
@@ -58,7 +61,10 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         end_for_deletion(change, volume)
     keep_rules(change, volume)
     diverged.forget(writer, volume)
-    if caller.key is None:
+    if is_expired and volume.expiry.is_set_by_key:
+        if not volume.creator:  # An update by any key but its creator has cleared this.
+            key_history.remember_limits(writer, volume)
+    elif caller.key is None:
         key_history.forget_limits(writer, volume)
     elif is_bound(change, caller) and caller.creator_id != volume.creator:
         key_history.remember_limits(writer, volume)

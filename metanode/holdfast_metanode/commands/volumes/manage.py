@@ -10,6 +10,7 @@ from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
+from holdfast_metanode.commands.volumes.expiry import expiry_of, set_expiry
 from holdfast_metanode.commands.volumes.pools import default_redundancy, open_pool
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.reencode import change_redundancy
@@ -63,7 +64,7 @@ def create_volume(change: Change, command: records.VolumeCommand) -> records.Res
 
 @declare("update_volume")
 def update_volume(change: Change, command: records.VolumeCommand) -> records.Result:
-    """Changes a volume's quotas, audit level, change log, versioning, settings or redundancy.
+    """Changes a volume's quotas, audit level, change log, versioning, expiry or other settings.
 
     A quota below the present usage is accepted, and then refuses growth.
     """
@@ -74,6 +75,9 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
     if request.set_lifecycle:
         require_history_right(caller, volume.name, "change lifecycle rules")
     apply_settings(change, caller, volume, request)
+    expiry = expiry_of(change, caller, volume.name, request)
+    if request.HasField("lifetime_ms"):
+        set_expiry(volume, expiry)
     require_unleased(change, volume)  # Mounts must learn of the new settings.
     if caller.creator_id != volume.creator:
         volume.creator = ""

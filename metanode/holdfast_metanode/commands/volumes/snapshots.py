@@ -9,6 +9,7 @@ from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes import checkpoints
+from holdfast_metanode.commands.volumes.expiry import expiry_of, set_expiry
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.reencode import inherit_change
 from holdfast_metanode.commands.volumes.requests import (
@@ -33,6 +34,7 @@ _INDEXED_AT_ONCE = 128
 """The most rows that the snapshot command indexes itself. Garbage collection does the rest."""
 _CHECKPOINT_LAYERS = 256
 """The part of `RESERVED_LAYERS` that checkpoints may use."""
+_QUOTA_MAX = 2**63 - 1
 
 
 @declare("snapshot_volume")
@@ -97,6 +99,8 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     check_may_spread(writer, source)
     live = catalog.find_volume(writer, caller.tenant_number, source.name)
     clone = draft_volume(change, caller, request.target, request, live)
+    expiry = expiry_of(change, caller, clone.name, request)
+    _limit_growth(clone, source, request)
     require_unleased(change, source, [DELEGATION])
     usage = catalog.usage_of(writer, caller.tenant_number)
     catalog.check_quotas(clone, usage, source.used_bytes, source.files)
@@ -110,13 +114,30 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     if live is not None and change.hot.rules.supports_merges:
         clone.origin_id, clone.origin_inode_last = live.id, source.inode_last
         bases.set_base(writer, clone, frozen)
+    set_expiry(clone, expiry)
     store_volume(change, clone, frozen)
+    if live is not None and live.origin_id and change.hot.rules.expires_clones:
+        origin = live if source.snapshot else source
+        origin.clones_made += 1
+        catalog.put_volume(writer, origin)
     if change.hot.rules.reserves_layers:
         layers.mark_branch(writer, clone.layer)
     queue_orphans(writer, clone)
     inherit_change(writer, live or source, clone)
     enforce(change, clone)
     return records.Result(volume=catalog.volume_of_id(writer, clone.id))
+
+
+def _limit_growth(
+    clone: ns.VolumeRecord, source: ns.VolumeRecord, request: ns.VolumeRequest
+) -> None:
+    """Lowers the clone's quotas to its first size plus what it may add."""
+    for field, used, added in (
+        ("quota_bytes", source.used_bytes, request.added_bytes),
+        ("quota_files", source.files, request.added_files),
+    ):
+        if added:
+            setattr(clone, field, min(used + added, getattr(clone, field) or _QUOTA_MAX))
 
 
 @declare("rollback_volume")

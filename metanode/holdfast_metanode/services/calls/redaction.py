@@ -29,6 +29,9 @@ _OF_WHOLE_VOLUME: tuple[str, ...] = (
     "quota_files",
 )
 _OF_WHOLE_VOLUME += ("snapshots", "revision", "revised_at_ms", "reencoding", "is_deleting")
+_OF_WHOLE_VOLUME += ("expiry", "clones_made", "mounted_at_ms", "is_checkpoint")
+_OF_WHOLE_VOLUME += ("last_used_at_ms", "has_unmerged_work")
+_OF_WHOLE_VOLUME += ("undone", "base", "earlier_bases", "merged_state")
 
 
 def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:

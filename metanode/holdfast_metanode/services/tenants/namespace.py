@@ -69,6 +69,7 @@ from holdfast_metanode.state.key_history import last_use
 from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.catalog import settings_of
+from holdfast_metanode.state.namespace.clones import describe_clone
 from holdfast_metanode.state.namespace.diff_reads import origin_name
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
@@ -194,6 +195,7 @@ class NamespaceService(NamespaceServicer):
             catalog.describe_room(volume, catalog.usage_of(view.reader, caller.tenant_number))
             volume.audit = audit_level(view.reader, volume)
             describe_reencoding(view.reader, volume)
+            _describe_use(view.reader, caller, volume)
             volume.export_forbidden_by = export_forbidden_by(view.reader, volume)
             volume.is_encrypted = self._member.is_encrypted()
             return redact_volume(caller, volume)
@@ -213,14 +215,17 @@ class NamespaceService(NamespaceServicer):
             check_served(view.reader, owner, self._member.clock.unix_ms())
         start = request.start_after[:64] + "\0"
         found = catalog.scan_volumes(view.reader, caller.tenant_number, request.name, start)
-        page = list(islice(found, PAGE_MAX))
-        for volume in page:
-            volume.audit = audit_level(view.reader, volume)
-            describe_reencoding(view.reader, volume)
-        return ns.VolumePage(
-            volumes=[redact_listed(caller, it) for it in page if caller.covers_volume(it.name)],
-            next=page[-1].name if len(page) == PAGE_MAX else "",
-        )
+        page, work = ns.VolumePage(), 0
+        for count, volume in enumerate(found, 1):
+            if caller.covers_volume(volume.name):
+                volume.audit = audit_level(view.reader, volume)
+                describe_reencoding(view.reader, volume)
+                work += 0 if request.needs_only_ids else _describe_use(view.reader, caller, volume)
+                page.volumes.append(redact_listed(caller, volume))
+            if count == PAGE_MAX or work > _READ_WORK_MAX:
+                page.next = volume.name
+                break
+        return page
 
     @audited("name")
     async def UpdateVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
@@ -364,6 +369,12 @@ class NamespaceService(NamespaceServicer):
     ) -> records.Result:
         client_id = session_id(caller, request.client_id)
         return await self._member.proposer.propose(command, client_id, request.sequence)
+
+
+def _describe_use(reader: Reader, caller: Caller, volume: ns.VolumeRecord) -> int:
+    """As `describe_clone`, except for a key for folders, which is not told."""
+    is_told = volume.origin and (caller.site or not caller.rights_in(volume.name).is_for_folders)
+    return describe_clone(reader, volume) if is_told else 0
 
 
 def _list_access_keys(

@@ -45,6 +45,7 @@ def _replicated_part(volume: ns.VolumeRecord) -> ns.VolumeRecord:
     state = ns.VolumeRecord()
     state.CopyFrom(volume)
     state.layer = state.leases = state.delegations = state.hidden_changes = 0
+    state.clones_made = state.mounted_at_ms = 0
     bases.forget_bases(state)
     state.ClearField("position_held")
     state.ClearField("merge")
