@@ -19,7 +19,7 @@ from holdfast._volumes.operations import (
     clamped_range,
     write_operation,
 )
-from holdfast._volumes.values import Entry, entry_of
+from holdfast._volumes.values import Entry, entry_of, permitted_prefixes
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied, Unsupported
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, PATH_BYTES_MAX
@@ -47,10 +47,7 @@ class Files:
 
         The prefix "" stands for every path, and an empty result for no path.
         """
-        for permitted in self._record.permitted:
-            if action in permitted.actions:
-                return tuple(permitted.prefixes)
-        return ("",)
+        return permitted_prefixes(self._record, action)
 
     # ------------------------------------------------------------------------ reading
 

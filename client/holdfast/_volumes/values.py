@@ -268,3 +268,11 @@ class CheckReport:
     def ok(self) -> bool:
         """Whether nothing is wrong."""
         return not self.problem_count
+
+
+def permitted_prefixes(record: ns.VolumeRecord, action: str) -> tuple[str, ...]:
+    """Returns the prefixes under which the key that got `record` permits an action."""
+    for permitted in record.permitted:
+        if action in permitted.actions:
+            return tuple(permitted.prefixes)
+    return ("",)

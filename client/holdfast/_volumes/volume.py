@@ -232,13 +232,18 @@ class Volume(Review):
         check_volume_name("snapshot", name)
         self._change(methods.DELETE_VOLUME, volume_request(f"{self._record.name}@{name}"))
 
-    def rollback(self, snapshot: str) -> None:
+    def rollback(self, snapshot: str, *, if_position: int | None = None) -> None:
         """Returns the volume to the content of a snapshot, in constant time.
 
-        Changes since the newest snapshot are lost. All snapshots stay, also later ones.
+        Changes since the newest snapshot are lost. All snapshots stay, also later ones. With
+        `if_position`, it raises ConditionFailed unless that is the position of the newest change.
         """
         check_volume_name("snapshot", snapshot)
-        self._change(methods.ROLLBACK_VOLUME, self._request(snapshot))
+        request = self._request(snapshot)
+        if if_position is not None:
+            check_integer("if_position", if_position, 0, 2**64 - 1)
+            request.if_position = if_position
+        self._change(methods.ROLLBACK_VOLUME, request)
 
     def clone(
         self,

@@ -73,7 +73,7 @@ class Checkpoints:
         saved = self._take(f".before-undo-to-{target.number}", kept=target)
         try:
             foreign = self._count_foreign(target, saved.position)
-            self._volume.rollback(target.name)
+            self._volume.rollback(target.name, if_position=saved.position)
         except (HoldfastError, ToolError) as error:
             if not isinstance(error, OutcomeUnknown):
                 self._volume.delete_snapshot(saved.name)
@@ -82,13 +82,6 @@ class Checkpoints:
         text = f"Returned to {target.name}. To take that back, undo to {saved.name}."
         if foreign:
             text += f" That also keeps {foreign} undone change(s) of other sessions or of a pull."
-        # A rollback has no condition, so a change can slip in between it and the checkpoint.
-        first = self._volume.changes_page(saved.position, limit=1).changes[0]
-        if first.kind != "rollback":
-            text += (
-                f" Tell the user: another writer's changes during the undo are lost, starting with "
-                f"{first.path!r} at position {first.position} of the change log."
-            )
         return text
 
     @contextmanager

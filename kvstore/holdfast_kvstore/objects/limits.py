@@ -47,6 +47,8 @@ RESERVED_LAYERS = 4096
 """The further layers that snapshots, exports, replication and merges may add."""
 MERGED_CHANGES_MAX = 250_000
 """The maximum number of changes in one merge."""
+MERGED_TEXT_BYTES_MAX = 8 << 20
+"""Larger files are not merged by lines, and the base of a clone does not keep their data."""
 MERGE_INPUTS_MAX = 256
 """The maximum number of exclusions and answers in one step of a merge."""
 SELECTED_PATHS_MAX = 1000

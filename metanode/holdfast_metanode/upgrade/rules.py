@@ -24,7 +24,14 @@ _LEASES_AND_UNDELETE = frozenset(
     for name in ("ACQUIRE_LEASE", "EXTEND_LEASE", "RESUME_LEASE", "RELEASE_LEASE", "UNDELETE")
 )
 _NEW_TOPIC_SETTINGS = frozenset(("function_hold_ms", "table_mode", "table_schema_registry"))
-_NEW_VOLUME_FIELDS = ("lifetime_ms", "expires_unmerged", "added_bytes", "added_files")
+_NEW_VOLUME_FIELDS = (
+    "if_state",
+    "if_position",
+    "lifetime_ms",
+    "expires_unmerged",
+    "added_bytes",
+    "added_files",
+)
 NEW_REPORT_FIELDS = ("error_rows", "error_example", "reparsed_at_ms", "activity")
 """The fields of a `TableReport` that need the rule `tracks_error_rows`."""
 
@@ -150,11 +157,9 @@ def level_of(command: Command) -> int:
         is_new = any(it.name in NEW_REPORT_FIELDS for it, _ in command.report_table.ListFields())
     elif name == "merge_volume":
         is_new = any(map(command.merge_volume.request.HasField, ("options", "input")))
-    elif name in ("clone_volume", "update_volume"):
+    elif name in ("clone_volume", "update_volume", "delete_volume", "rollback_volume"):
         fields_given = getattr(command, name).request.ListFields()
         is_new = any(it.name in _NEW_VOLUME_FIELDS for it, _ in fields_given)
-    elif name == "delete_volume":
-        is_new = bool(command.delete_volume.request.if_state)
     elif name == "recovery":
         is_new = command.recovery.accept or command.recovery.is_beside_metadata
     else:

@@ -105,6 +105,14 @@ def test_a_base_keeps_its_data_until_the_next_merge(in_process, origin):
     assert not in_process.chunks
 
 
+def test_a_base_does_not_keep_a_file_that_is_too_large_for_a_merge_by_lines(in_process, origin):
+    origin.put("large", b"line\n" * 2_000_000)
+    for volume in (origin.clone("clone"), origin):
+        volume.delete("large")
+    in_process.collect_all()
+    assert not in_process.chunks
+
+
 def test_a_base_that_level_10_has_emptied_is_never_read_as_zeros(dict_transfers):
     cluster = InProcess(level=10)
     origin = cluster.volume("origin", create=True)

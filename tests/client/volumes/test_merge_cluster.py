@@ -1,6 +1,7 @@
 """Diffs and merges on a real cluster: at once, with limited keys, audited, and as commands."""
 
 import json
+import shlex
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
@@ -108,6 +109,40 @@ def test_the_audit_log_has_each_change_of_a_merge_and_none_of_a_refused_one(clie
         if it.action == "MergeVolume" and it.volume == volume.name
     ]
     assert merges == ["refused=conflicts", "changes=3"]
+
+
+def test_a_key_merges_and_pulls_no_text_that_it_may_not_read(volume, limited):  # noqa: F811
+    volume.put("text", b"a\n\nb\n")
+    clone = volume.clone(f"{volume.name}-clone")
+    volume.put("text", b"secret\n\nb\n")
+    clone.put("text", b"a\n\nB\n")
+    rules = [f"read,list,write,delete volume={clone.name}", f"list,write volume={volume.name}"]
+    blind = limited(rules=rules).volume(clone.name)
+    denied(blind.pull, limited(volumes=[clone.name]).volume(clone.name).pull)
+    with pytest.raises(holdfast.MergeConflict):
+        blind.merge()
+    rules[1] = f"list,read volume={volume.name}"
+    reader = limited(rules=rules).volume(clone.name)
+    denied(reader.merge)
+    assert reader.pull().combined == ("text",) and clone.get("text") == b"secret\n\nB\n"
+
+
+def test_the_commands_pull_resolve_exclude_and_delete(run, client, volume):
+    volume.batch.put({"both": b"0", "text": b"a\n\nb\n"})
+    clone = volume.clone(name := f"{volume.name}-clone")
+    volume.batch.put({"both": b"1", "text": b"A\n\nb\n"})
+    clone.batch.put({"both": b"2", "text": b"a\n\nB\n", "x.log": b""})
+    assert run("volume", "diff", name, "--incoming").stdout == "changed\tboth\nchanged\ttext\n"
+    assert "both\tchanged on both" in run("volume", "pull", name, expect=ExitCode.FAILED).stdout
+    assert "resolved 1 conflict" in run("volume", "resolve", name, "both").stdout
+    assert "combined: text" in run("volume", "pull", name).stdout
+    advice = run("volume", "diff", name, "--exclude", "*.log").stderr.partition("state: ")[2]
+    assert (
+        "excluded: x.log" in run("volume", "merge", name, "--delete", *shlex.split(advice)).stdout
+    )
+    assert volume.batch.get(["both", "text"]) == [b"2", b"A\n\nB\n"] and not volume.exists("x.log")
+    with pytest.raises(holdfast.NotFound):
+        client.volume(name)
 
 
 def test_git_turns_the_base_into_the_clone_with_the_patch(run, volume, tmp_path):

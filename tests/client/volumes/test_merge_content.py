@@ -96,6 +96,16 @@ def test_equal_content_and_a_mode_beside_an_edit_are_no_conflicts(origin, clone)
     assert conflicts_of(clone).keys() == {"huge", "large"}
 
 
+def test_a_text_of_some_megabytes_is_merged(in_process, origin):
+    origin.append("app.py", b"more\n" * 700_000)
+    clone = origin.clone("clone")
+    edit(origin, 1)
+    edit(clone, 200)
+    in_process.collect_all()
+    clone.merge()
+    assert origin.get("app.py") == clone.get("app.py").replace(b"line 1\n", b"origin 1\n")
+
+
 def test_a_merged_text_has_the_attributes_of_both_sides(origin, clone):
     edit(origin, 1)
     edit(clone, 200)
@@ -249,6 +259,15 @@ def test_a_rollback_of_the_clone_does_not_undo_what_it_has_pulled(origin, clone)
     clone.pull()
     clone.rollback("before")
     assert clone.merge().changes == 0 and clone.pull().changes == 1
+
+
+def test_a_rollback_can_depend_on_the_position(origin):
+    position = origin.snapshot("saved").info().position
+    origin.put("later", b"")
+    with pytest.raises(holdfast.ConditionFailed):
+        origin.rollback("saved", if_position=position)
+    origin.rollback("saved", if_position=position + 1)
+    assert not origin.exists("later")
 
 
 @pytest.mark.parametrize(

@@ -159,6 +159,14 @@ def test_a_look_at_the_origin_does_not_keep_a_commit_from_its_branch(shell, repo
     assert shell(repository, "git status --short; git config review.er") == ["someone"]
 
 
+def test_the_lock_of_a_git_that_was_killed_stays_in_its_clone(shell, repository):
+    clones = list(map(repository.clone, ("one", "two")))
+    for line, clone in zip((1, 10), clones, strict=True):
+        commit(shell, clone, line, "touch .git/index.lock .git/refs/heads/main.lock")
+        assert ".git/index.lock" in clone.merge().excluded
+    commit(shell, repository, 20)
+
+
 def test_a_merge_after_a_pull_leaves_the_origin_its_branch(shell, repository):
     clone = repository.clone("clone")
     commit(shell, clone, 1)

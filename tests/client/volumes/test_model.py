@@ -209,6 +209,9 @@ class Volumes(RuleBasedStateMachine):
             self.cluster.delete_volume(name)
         for volume in volumes:
             volume.batch.delete([entry.path for entry in volume.list()], recursive=True)
+        for volume in volumes:
+            if volume.info().origin:  # Its base keeps data until the next merge.
+                volume.merge(prefer="origin")
         self.cluster.collect_all()
         assert self.cluster.chunks == self.cluster.rows(tables.SLICES) == {}
 

@@ -84,8 +84,13 @@ def test_undo_in_a_clone_names_the_work_of_others(attach, clone, monkeypatch):
     text = agent.undo()
     assert "1 undone change(s) of other sessions" in text and not clone.exists("theirs")
     rollback = Volume.rollback
-    monkeypatch.setattr(Volume, "rollback", lambda *it: (clone.put("late", b""), rollback(*it)))
-    assert "'late'" in agent.undo(checkpoint=re.search(r"undo to (\S+)\.", text)[1])
+    saved = re.search(r"undo to (\S+)\.", text)[1]
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            Volume, "rollback", lambda *it, **more: (clone.put("late", b""), rollback(*it, **more))
+        )
+        assert "has changed" in agent.refused("undo", checkpoint=saved) and clone.exists("late")
+    agent.undo(checkpoint=saved)
     assert clone.get("theirs") == b"work"
 
 

@@ -39,6 +39,12 @@ def changed_clone(cell):
     clone.batch.put(dict.fromkeys(paths, b"new"))
 
 
+def changed_origin(cell):
+    """Makes `lake-new` a clone of `lake`, which then gets another file."""
+    cell.tenant.lake.clone("lake-new")
+    cell.tenant.lake.put("in/incoming", b"marked-bytes")
+
+
 def empty_volume(cell):
     cell.tenant.cluster.volume("lake-new", create=True)
 

@@ -8,13 +8,15 @@ from typing import NamedTuple
 
 from holdfast._volumes.data.reading import Layout
 from holdfast._volumes.merging.similar import MovedTexts
-from holdfast._volumes.merging.trees import BASE, SOURCE, TARGET, TEXT_BYTES_MAX, Tree, Trees
+from holdfast._volumes.merging.trees import BASE, SOURCE, TARGET, Tree, Trees
+from holdfast_kvstore.objects.limits import MERGED_TEXT_BYTES_MAX
 from holdfast_proto import namespace_pb2 as ns
 
 _COMPARED_BYTES_MAX = 1 << 30
 """Larger files are not read to find out whether they are equal, as writers are waiting."""
 _CHUNK_BYTES = 4 << 20
 _FILES_AT_ONCE = 25
+_PREFETCHED_BYTES_MAX = 1 << 20
 _Answer = ns.MergeAnswer
 
 
@@ -22,7 +24,7 @@ class _File(NamedTuple):
     tree: Tree
     layout: Layout
     content: bytes | None
-    """None for a file that is too large to be merged as text."""
+    """None for a file that is too large to be read before it is needed."""
 
 
 class Contents:
@@ -48,12 +50,19 @@ class Contents:
 
     def _load(self, tree: Tree, paths: list[str]) -> list[_File | None]:
         layouts = self._trees.open(tree, paths)
-        small = [(it, 0, it.size) for it in layouts if it and it.size <= TEXT_BYTES_MAX]
+        small = [(it, 0, it.size) for it in layouts if it and it.size <= _PREFETCHED_BYTES_MAX]
         contents = iter(self._trees.read(tree, small))
         return [
-            _File(tree, it, next(contents) if it.size <= TEXT_BYTES_MAX else None) if it else None
+            _File(tree, it, next(contents) if it.size <= _PREFETCHED_BYTES_MAX else None)
+            if it
+            else None
             for it in layouts
         ]
+
+    def _content(self, file: _File) -> bytes:
+        if file.content is not None:
+            return file.content
+        return self._trees.read(file.tree, [(file.layout, 0, file.layout.size)])[0]
 
     def _answer(
         self, path: str, base: _File | None, source: _File | None, target: _File | None
@@ -63,13 +72,16 @@ class Contents:
             return _Answer(verdict=_Answer.KEEP)
         if _is_equal(trees, base, target):
             return _Answer(verdict=_Answer.TAKE)
-        if base and base.content is not None and not (source and target):
+        if base and base.layout.size <= MERGED_TEXT_BYTES_MAX and not (source and target):
             side = TARGET if source else SOURCE
             if moved_to := self._moved(side).destination(path):
                 (moved,) = self._load(side, [moved_to])
                 source, target = source or moved, target or moved
-        texts = [it.content for it in (base, target, source) if it and it.content is not None]
-        merged = _merged(*texts) if len(texts) == 3 else None
+        files = [
+            it for it in (base, target, source) if it and it.layout.size <= MERGED_TEXT_BYTES_MAX
+        ]
+        texts = list(map(self._content, files)) if len(files) == 3 else []
+        merged = _merged(*texts) if texts else None
         if merged is None:
             return _Answer(verdict=_Answer.CONFLICT)
         if merged == texts[1] and not moved_to:

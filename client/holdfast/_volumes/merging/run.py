@@ -126,11 +126,13 @@ class _Attempt:
         return Contents(self._trees)
 
     def _answers(self, questions: Sequence[ns.MergeQuestion]) -> Iterator[ns.MergeAnswer]:
-        for directory in (it.path for it in questions if it.path.endswith("/")):
+        """What the key may not read on both sides gets no answer, and so is a conflict."""
+        readable = [it for it in questions if self._trees.may_read(it.path, it.target_path)]
+        for directory in (it.path for it in readable if it.path.endswith("/")):
             answers, note = answer_for_repository(self._trees, directory)
             self._notes |= {directory: note} if note else {}
             yield from answers
-        yield from self._contents.answers([it for it in questions if not it.path.endswith("/")])
+        yield from self._contents.answers([it for it in readable if not it.path.endswith("/")])
 
     def _give(self, inputs: Iterator[str] | Iterator[ns.MergeAnswer]) -> None:
         """Collects input for the next step, and sends it ahead whenever it fills a step."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice
 
-from holdfast._volumes.merging.trees import BASE, TEXT_BYTES_MAX, Tree, Trees
+from holdfast._volumes.merging.trees import BASE, Tree, Trees
+from holdfast_kvstore.objects.limits import MERGED_TEXT_BYTES_MAX
 from holdfast_kvstore.objects.units import repository_of
 
 _DIFFERENCES_MAX = 5000
@@ -20,6 +21,7 @@ class MovedTexts:
     """The files that one side has deleted, added and renamed since the base."""
 
     def __init__(self, trees: Trees, tree: Tree) -> None:
+        self._trees = trees
         differences = list(islice(trees.changes(tree), _DIFFERENCES_MAX))
         self._renamed = {
             it.before.path: it.path for it in differences if it.kind == "renamed" and it.before
@@ -29,7 +31,8 @@ class MovedTexts:
                 entry
                 for it in differences
                 if it.kind == kind and (entry := it.before or it.after) and entry.is_file
-                if 0 < entry.size <= TEXT_BYTES_MAX and not repository_of(it.path.encode())
+                if 0 < entry.size <= MERGED_TEXT_BYTES_MAX and not repository_of(it.path.encode())
+                if trees.may_read(entry.path)
             ]
             for kind in ("deleted", "added")
         )
@@ -42,7 +45,8 @@ class MovedTexts:
     def destination(self, path: str) -> str | None:
         """Returns the file's new path. Each of the two must be the other's one best match."""
         if path not in self._deleted:
-            return self._renamed.get(path)
+            renamed = self._renamed.get(path)
+            return renamed if renamed and self._trees.may_read(renamed) else None
         best = _best_match(self._deleted[path], self._added)
         return best if best and _best_match(self._added[best], self._deleted) == path else None
 

@@ -12,14 +12,13 @@ from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.differences import Difference, read_diff
 from holdfast._volumes.ignores import Ignores
 from holdfast._volumes.namespace import Namespace, volume_request
+from holdfast._volumes.values import permitted_prefixes
 from holdfast.errors import Expired, IsADirectory, NotFound
 from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX
 from holdfast_proto import namespace_pb2 as ns
 
 Tree = ns.MergeTree.ValueType
 BASE, SOURCE, TARGET = ns.MERGE_TREE_BASE, ns.MERGE_TREE_SOURCE, ns.MERGE_TREE_TARGET
-TEXT_BYTES_MAX = 1 << 20
-"""Larger files are not merged by lines."""
 _Kind = ns.ReadOperation
 
 
@@ -44,8 +43,13 @@ class Trees:
             namespace.call(methods.DESCRIBE_VOLUME, volume_request(it))
             for it in (outcome.source, outcome.target)
         )
+        self._readable = [permitted_prefixes(it, "read") for it in (source, self._target)]
         readers = Reader(namespace, source), Reader(namespace, self._target)
         self._readers = {SOURCE: readers[0], TARGET: readers[1], BASE: readers[1]}
+
+    def may_read(self, *paths: str) -> bool:
+        """Returns whether the key may read these paths on both sides."""
+        return all(path.startswith(prefixes) for path in paths for prefixes in self._readable)
 
     def open(self, tree: Tree, paths: Sequence[str]) -> list[Layout | None]:
         """Opens files. None stands for one that is missing, or whose data a base has not kept."""
@@ -75,6 +79,7 @@ class Trees:
         query = self._query(_Kind.DIFF, later, "")
         query.earlier_merge_tree, query.ignores_renames = earlier, True
         query.paths.append(directory)
+        query.caches.extend(self._ignores.caches)
         yield from self._walk(query, Ignores([], has_caches=False), None)
 
     def changes(self, tree: Tree, excluded: list[str] | None = None) -> Iterator[Difference]:

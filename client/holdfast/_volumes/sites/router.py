@@ -40,7 +40,7 @@ _LOCATION_S = 1.0
 home that was lost cannot send one."""
 _CHANGE_WAIT_S = 3 * READ_LEASE_MS / 1000
 """How long a change is retried. This outlasts a read lease and the final round of a move."""
-_MERGE_WAIT_S = 60.0
+_MERGE_WAIT_S = 300.0
 """The extra time for which a change waits for a merge. A stalled merge ends within seconds."""
 _BACKOFF = Backoff(0.02, 0.25, growth=1.5)
 

@@ -38,7 +38,7 @@ class Moves:
     def find_in_source(self) -> Iterator[None]:
         step = self._step
         if step.progress.lacks_paths or step.target_wins:
-            yield from self._find(Table.SOURCE_MOVES, step.progress.source_layer, step.selection)
+            yield from self._find(Table.SOURCE_MOVES, step.progress.clone_layer, step.selection)
 
     def in_target(self, node: Node) -> Node | None:
         """Returns what a node of the base has become, if the target has moved it."""

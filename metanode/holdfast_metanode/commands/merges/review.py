@@ -19,7 +19,7 @@ def check_review(step: Step) -> Iterator[None]:
     position = int.from_bytes(progress.cursor) or step.options.reviewed_position
     try:
         for change in changes_after(step.writer, step.origin, position):
-            if step.sides.is_pull and change.position > progress.source_position:
+            if step.sides.is_pull and change.position > progress.clone_position:
                 return
             if change.kind == "rollback":
                 raise ConditionFailed(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from holdfast_kvstore.cluster.sites import not_now
+from holdfast_kvstore.objects.limits import RESERVED_LAYERS
 from holdfast_metanode.commands.merges.sides import Sides
 from holdfast_metanode.commands.merges.step import Step
 from holdfast_metanode.state.accounting.ledger import Ledger
@@ -39,9 +40,11 @@ def begin(change: Change, sides: Sides, digest: bytes) -> None:
     """Freezes the source's state, and creates the layers in which the merge is staged."""
     source, target = sides.source, sides.target
     writer, progress = change.writer, target.merge
-    progress.digest, progress.source_layer = digest, layers.freeze(writer, source)
-    progress.source_position = source.position
-    layers.add_reference(writer, progress.source_layer, 1)
+    # A pull leaves a layer under the origin, as a clone does, and must not use up its reserve.
+    reserve = RESERVED_LAYERS // 2 if sides.is_pull else RESERVED_LAYERS
+    progress.digest, progress.clone_layer = digest, layers.freeze(writer, source, reserve)
+    progress.clone_position = source.position
+    layers.add_reference(writer, progress.clone_layer, 1)
     catalog.put_volume(writer, source)
     progress.base_layer = layers.create_layer(writer, sides.base.layer)
     if change.hot.rules.settles_merges:
@@ -57,7 +60,7 @@ def begin(change: Change, sides: Sides, digest: bytes) -> None:
     frozen = layers.freeze(writer, target)
     progress.staged.layer = layers.create_layer(writer, frozen)
     progress.staged.private_rows = layers.create_layer(writer)
-    progress.target_layer, progress.target_position = target.layer, target.position
+    progress.origin_layer, progress.origin_position = target.layer, target.position
     catalog.put_volume(writer, target)
     assert isinstance(writer, Ledger), "commands write through the ledger"
     # Charge the new layers to the tenant now. Their owner is found through the volume's record,
@@ -75,7 +78,7 @@ def is_valid(reader: Reader, sides: Sides) -> bool:
     target = sides.target
     progress, staged = target.merge, target.merge.staged
     return (
-        (target.layer, target.position) == (progress.target_layer, progress.target_position)
+        (target.layer, target.position) == (progress.origin_layer, progress.origin_position)
         and (not progress.settles or sides.base == progress.first_base)
         and (target.redundancy, target.versioning) == (staged.redundancy, staged.versioning)
         and target.audit == staged.audit
@@ -134,8 +137,8 @@ def switch(change: Change, step: Step) -> None:
     target.hidden_changes += staged.hidden_changes
     ChangeLog(writer, target, change.now_ms).trim(trimmed)
     target.layer, staged.layer = staged.layer, target.layer
-    clone, layer = step.clone, progress.source_layer if step.is_whole else progress.base_layer
-    clone.base_position = clone.position if step.sides.is_pull else progress.source_position
+    clone, layer = step.clone, progress.clone_layer if step.is_whole else progress.base_layer
+    clone.base_position = clone.position if step.sides.is_pull else progress.clone_position
     if progress.settles:
         _advance_base(step, layer, state_before)
     else:

@@ -54,7 +54,7 @@ class Step:
         usage = meta.VolumeUsage(used_bytes=staged.used_bytes, files=staged.files)
         self._editor = VolumeEditor(writer, staged, usage, volumes.slices, change.now_ms, rules)
         volumes.editors[staged.id] = self._editor
-        self.source = layers.tree_of(writer, progress.source_layer, source)
+        self.source = layers.tree_of(writer, progress.clone_layer, source)
         self.target = Target(self.batch, progress, self.source)
         self.base = NextBase(self.batch, progress.base_layer, staged if sides.is_pull else source)
         self.plan = Plan(self.batch, progress)

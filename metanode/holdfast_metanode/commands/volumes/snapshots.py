@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import AlreadyExists, QuotaExceeded
+from holdfast_kvstore.errors import AlreadyExists, ConditionFailed, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import RESERVED_LAYERS, SNAPSHOTS_MAX
 from holdfast_kvstore.objects.names import check_volume_name
@@ -155,6 +155,8 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
     if needs_checkpoint:
         checkpoints.require_checkpoint(caller, snapshot, "roll back to")
     require_unleased(change, volume)
+    if command.request.HasField("if_position") and command.request.if_position != volume.position:
+        raise ConditionFailed(f"volume {volume.name!r} was not rolled back, because it has changed")
     usage = catalog.usage_of(writer, volume.tenant_number)
     nbytes, files = snapshot.used_bytes - volume.used_bytes, snapshot.files - volume.files
     catalog.charge(volume, usage, nbytes, files)

@@ -61,7 +61,7 @@ def merge_layer(target: ns.VolumeRecord, tree: ns.MergeTree.ValueType) -> int:
     merge = target.merge
     layers = {
         ns.MERGE_TREE_BASE: merge.base_layer,
-        ns.MERGE_TREE_SOURCE: merge.source_layer,
+        ns.MERGE_TREE_SOURCE: merge.clone_layer,
         ns.MERGE_TREE_TARGET: merge.staged.layer,
     }
     if tree not in layers:
@@ -91,7 +91,7 @@ def diff_page(diff: Diff, query: ns.ReadOperation, limit: int, result: ns.Operat
 def find_in_base(reader: Reader, state: ns.VolumeRecord, path: bytes) -> Node:
     """Returns a file as it is in the base of a clone. Raises NotFound, Expired.
 
-    Below level 11, a base did not keep file data from being collected. Such content is available
+    A base does not keep the data of large files, nor any below level 11. Such content is available
     only if the origin still has it.
     """
     clone = clone_of(reader, state)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from holdfast_kvstore.namespace.rows import INODE
+from holdfast_kvstore.objects.limits import MERGED_TEXT_BYTES_MAX
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.levels import rules_in
 from holdfast_metanode.state.namespace.comparison import content_digest
@@ -114,9 +115,11 @@ def _remove(writer: Writer, layer: int, record: records.LayerRecord) -> None:
 
 
 def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
-    """Returns whether every volume, snapshot and base on top of `layer` has replaced or deleted its
-    row `key`, and the number of layers that were searched."""
-    keeps_bases = rules_in(reader).settles_merges
+    """Returns whether every volume and snapshot on top of `layer` has replaced or deleted its inode
+    `key`, and the number of layers that were searched. A base counts if it may need the data."""
+    row = reader.get(rows_prefix(get_layer(reader, layer).rows) + key) or b""
+    is_small = ns.Inode.FromString(row).size <= MERGED_TEXT_BYTES_MAX
+    keeps_bases = is_small and rules_in(reader).settles_merges
 
     def is_used(record: records.LayerRecord) -> bool:
         return bool(record.references or (record.bases and keeps_bases))
@@ -142,7 +145,7 @@ def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
 def drop_if_hidden(writer: Writer, slices: Slices, row: records.LayerRow) -> int:
     """Releases the slices of an inode that no volume can see. Returns the work done.
 
-    The inode's attributes stay, because below level 11 the base of a clone may include it.
+    The inode's attributes stay, because the base of a clone may include it.
     """
     record = find_layer(writer, row.layer)
     if record is None:

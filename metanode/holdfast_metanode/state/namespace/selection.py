@@ -9,7 +9,7 @@ from itertools import takewhile
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.limits import SELECTED_PATHS_MAX
 from holdfast_kvstore.objects.names import encode_literal, shortened
-from holdfast_kvstore.objects.units import SIDECARS, database_of
+from holdfast_kvstore.objects.units import SIDECARS, database_of, repository_of
 
 END = b"\0"
 """Appended to a path, this makes a prefix that selects only that file. No path contains NUL."""
@@ -55,9 +55,17 @@ class Selection:
         return Selection([*self.prefixes, *added])
 
     def without_caches(self, names: Iterable[str]) -> Selection:
-        """Returns this selection without the files and directories that have one of `names`."""
+        """Returns this selection without the files and directories that have one of `names`. If
+        there are any, git's lock files go too, as they would block git wherever they arrive."""
         selection, caches = Selection(self.prefixes), {it.encode() for it in names}
-        selection.skips = lambda path: not caches.isdisjoint(path.split(b"/"))
+
+        def skips(path: bytes) -> bool:
+            if repository_of(path) is not None and path.endswith(b".lock"):
+                return True
+            return not caches.isdisjoint(path.split(b"/"))
+
+        if caches:
+            selection.skips = skips
         return selection
 
     def includes(self, path: bytes) -> bool:

@@ -12,7 +12,7 @@ def drop_merge(writer: Writer, target: ns.VolumeRecord) -> None:
     """Leaves what a merge has staged, if any, to garbage collection. The caller stores `target`."""
     if target.HasField("merge"):
         merge = target.merge
-        held = merge.staged.layer, merge.staged.private_rows, merge.source_layer, merge.base_layer
+        held = merge.staged.layer, merge.staged.private_rows, merge.clone_layer, merge.base_layer
         for layer in filter(None, held):
             layers.add_reference(writer, layer, -1)
         target.ClearField("merge")
