@@ -169,14 +169,15 @@ class Review(Listings):
             paths: Files and directories.
             reviewed: The `state` of a diff. It fails if the origin has changed a path since.
         """
-        paths = checked_paths([] if paths is None else paths)
-        moves = ((it.before.path, it.path) for it in self.diff() if it.before)
-        former = {new.removesuffix("/"): old for old, new in moves if old != new}
-        paths = [former.get(it.removesuffix("/"), it) for it in paths]
-        request = self._merge_request(paths, "clone", dry_run=False)
+        request = self._merge_request([] if paths is None else paths, "clone", dry_run=False)
         request.options.is_pull, request.options.takes_questions = True, False
         if reviewed is not None:
             request.options.reviewed_position = State.parse(reviewed).origin_position
+        with suppress(NotFound):
+            return run_merge(self._namespace, request, self._ignores(None))[0]
+        # The conflict of a rename has the new path, and the origin's change is at the old one.
+        former = {it.path.removesuffix("/"): it.before.path for it in self.diff() if it.before}
+        request.paths[:] = [former.get(it.removesuffix("/"), it) for it in paths]
         return run_merge(self._namespace, request, self._ignores(None))[0]
 
     def _query(

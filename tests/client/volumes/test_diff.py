@@ -113,6 +113,15 @@ def test_a_base_does_not_keep_a_file_that_is_too_large_for_a_merge_by_lines(in_p
     assert not in_process.chunks
 
 
+def test_a_base_keeps_no_data_once_the_origin_is_deleted(in_process, origin):
+    origin.put("text", b"line\n" * 300)
+    clone = origin.clone("clone")
+    clone.delete("text")
+    in_process.delete_volume("origin", force=True)
+    in_process.collect_all()
+    assert not in_process.chunks and [it.path for it in clone.diff()] == ["text"]
+
+
 def test_a_base_that_level_10_has_emptied_is_never_read_as_zeros(dict_transfers):
     cluster = InProcess(level=10)
     origin = cluster.volume("origin", create=True)

@@ -171,6 +171,7 @@ def test_a_merge_after_a_pull_leaves_the_origin_its_branch(shell, repository):
     clone = repository.clone("clone")
     commit(shell, clone, 1)
     commit(shell, repository, 10)
+    repository.rename("file", "renamed")
     clone.pull()
     assert subjects(shell, clone) == {"base", "clone-1", "origin-10"}
     clone.merge()

@@ -2,6 +2,7 @@
 
 import itertools
 import random
+from contextlib import suppress
 
 import pytest
 from hypothesis import settings
@@ -210,8 +211,9 @@ class Volumes(RuleBasedStateMachine):
         for volume in volumes:
             volume.batch.delete([entry.path for entry in volume.list()], recursive=True)
         for volume in volumes:
-            if volume.info().origin:  # Its base keeps data until the next merge.
-                volume.merge(prefer="origin")
+            if volume.info().origin:  # While its origin exists, its base keeps data until a merge.
+                with suppress(holdfast.NotFound):
+                    volume.merge(prefer="origin")
         self.cluster.collect_all()
         assert self.cluster.chunks == self.cluster.rows(tables.SLICES) == {}
 

@@ -136,5 +136,14 @@ _row(
     volume="lake-new",
     paths=["in/new"],
 )
+_row(
+    "Pull, Resolve",
+    "any volume=lake-new; list in/incoming; read in/incoming; create in/incoming",
+    "MergeVolume",
+    lambda cell: cell.tenant.cluster.volume("lake-new").exists("in/incoming"),
+    given=given.changed_origin,
+    volume="lake-new",
+    paths=["in/incoming"],
+)
 
 GRPC = Protocol("grpc", list(_METHODS), _ROWS)

@@ -54,7 +54,7 @@ def run_merge(
 ) -> tuple[MergeReport, str]:
     """Returns the report, and the clone's state if all of it is merged. Raises MergeConflict."""
     request.merge_id = os.urandom(16)
-    request.options.caches.extend(ignores.caches)
+    request.options.caches[:] = ignores.caches
     end_s = monotonic() + _RETRY_S
     while True:
         try:

@@ -33,15 +33,15 @@ class Contests:
 
     def __init__(self, step: Step, moves: Moves) -> None:
         self._step, self._plan, self._moves = step, step.plan, moves
-        self._repositories: set[bytes] = set()
+        self._last_noted = b""
 
     def note(self, change: Difference, number: int) -> None:
         """Queues a change for `ask`, if the target may have changed its path or its unit."""
-        path = repository_of(change.path) or change.path
-        if path not in self._repositories and (repository_of(path) or self._is_contested(change)):
-            self._plan.add(self._plan.current(CONTESTED), number.to_bytes(4), path)
-        if repository_of(path):
-            self._repositories.add(path)
+        queue, repository = self._plan.current(CONTESTED), repository_of(change.path)
+        path = repository or change.path
+        if queue + path != self._last_noted and (repository or self._is_contested(change)):
+            self._plan.add(queue, number.to_bytes(4), path)
+            self._last_noted = queue + path
 
     def _is_contested(self, change: Difference) -> bool:
         target, path = self._step.target.tree, change.path

@@ -96,9 +96,9 @@ def _has_change(state: ns.VolumeRecord, position: int) -> bool:
 def _store(writer: Writer, clone: ns.VolumeRecord, bases: Sequence[ns.Base]) -> None:
     *earlier, newest = bases
     for layer in filter(None, (it.layer for it in bases)):
-        layers.add_base(writer, layer, 1)
+        layers.add_base(writer, layer, 1, clone.origin_id)
     for layer in base_layers(clone):
-        layers.add_base(writer, layer, -1)
+        layers.add_base(writer, layer, -1, clone.origin_id)
     forget_bases(clone)
     clone.base_layer = newest.layer
     clone.earlier_bases.extend(earlier)

@@ -9,6 +9,7 @@ from holdfast_kvstore.namespace.rows import INODE
 from holdfast_kvstore.objects.limits import MERGED_TEXT_BYTES_MAX
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.levels import rules_in
+from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.namespace.comparison import content_digest
 from holdfast_metanode.state.namespace.layers import (
     child_key,
@@ -95,6 +96,7 @@ def _merge(
         _remove(writer, layer, record)
         writer.delete(child_key(layer, child))
         record.references, record.bases = upper.references, upper.bases
+        record.base_origins[:] = upper.base_origins
         record.is_continued = upper.is_continued and upper.index == record.index
         put_layer(writer, child, record)
     return len(rows) * weight + 1
@@ -122,7 +124,10 @@ def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
     keeps_bases = is_small and rules_in(reader).settles_merges
 
     def is_used(record: records.LayerRecord) -> bool:
-        return bool(record.references or (record.bases and keeps_bases))
+        if record.references or not (record.bases and keeps_bases):
+            return bool(record.references)
+        origins = record.base_origins  # A clone whose origin is gone never merges again.
+        return not origins or any(volume_of_id(reader, it) is not None for it in origins)
 
     if is_used(get_layer(reader, layer)):
         return False, 1

@@ -27,6 +27,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 _NO_LAYER = records.LayerRecord()
 
+_BASE_ORIGINS_MAX = 16
+
 
 def next_id(writer: Writer) -> int:
     """Returns a new number for a volume, snapshot or layer."""
@@ -142,12 +144,12 @@ def add_reference(writer: Writer, layer: int, change: int) -> None:
         writer.put(tables.u64_key(tables.LAYER_QUEUE, layer), b"")
 
 
-def add_base(writer: Writer, layer: int, change: int) -> None:
+def add_base(writer: Writer, layer: int, change: int, origin_id: int) -> None:
     """Adds `change` to the number of clones whose base a layer is."""
     record = get_layer(writer, layer)
     record.bases += change
-    if change > 0 and rules_in(writer).reserves_layers and not any(children_of(writer, layer)):
-        record.is_branch = True  # A merge has built it beside the volume's own next layer.
+    if change > 0 and origin_id not in record.base_origins and rules_in(writer).settles_merges:
+        record.base_origins[:] = [*record.base_origins, origin_id][-_BASE_ORIGINS_MAX:]
     put_layer(writer, layer, record)
     if not (record.bases or record.references):
         writer.put(tables.u64_key(tables.LAYER_QUEUE, layer), b"")
