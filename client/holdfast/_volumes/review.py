@@ -169,7 +169,7 @@ class Review(Listings):
             paths: Files and directories.
             reviewed: The `state` of a diff. It fails if the origin has changed a path since.
         """
-        request = self._merge_request([] if paths is None else paths, "clone", dry_run=False)
+        request = self._merge_request(paths or [], "clone", dry_run=False)
         request.options.is_pull, request.options.takes_questions = True, False
         if reviewed is not None:
             request.options.reviewed_position = State.parse(reviewed).origin_position

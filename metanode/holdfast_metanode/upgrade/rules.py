@@ -156,7 +156,8 @@ def level_of(command: Command) -> int:
     elif name == "report_table":
         is_new = any(it.name in NEW_REPORT_FIELDS for it, _ in command.report_table.ListFields())
     elif name == "merge_volume":
-        is_new = any(map(command.merge_volume.request.HasField, ("options", "input")))
+        merge = command.merge_volume.request
+        is_new = merge.HasField("options") or merge.HasField("input")
     elif name in ("clone_volume", "update_volume", "delete_volume", "rollback_volume"):
         fields_given = getattr(command, name).request.ListFields()
         is_new = any(it.name in _NEW_VOLUME_FIELDS for it, _ in fields_given)

@@ -36,7 +36,8 @@ def answer_for_repository(trees: Trees, directory: str) -> tuple[list[_Answer], 
     found = (_SUBMODULE.match(it, len(directory)) for it in changed)
     roots = sorted({directory, *(directory + it[1] for it in found if it)}, key=len, reverse=True)
     touched = {it.path for it in trees.differences(BASE, TARGET, directory)}
-    answers, notes, is_taken = [], [], True
+    answers: list[_Answer] = []
+    notes, is_taken = [], True
     try:
         for root in roots:
             own = [it for it in differences if it.path.startswith(root)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
+from typing import TypeAlias
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.batcher import checked
@@ -17,7 +18,7 @@ from holdfast.errors import Expired, IsADirectory, NotFound
 from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX
 from holdfast_proto import namespace_pb2 as ns
 
-Tree = ns.MergeTree.ValueType
+Tree: TypeAlias = ns.MergeTree.ValueType
 BASE, SOURCE, TARGET = ns.MERGE_TREE_BASE, ns.MERGE_TREE_SOURCE, ns.MERGE_TREE_TARGET
 _Kind = ns.ReadOperation
 
