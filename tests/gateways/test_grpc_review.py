@@ -37,3 +37,12 @@ def test_a_clone_is_compared_in_pages_and_merged(storage):
         merge(prefer="theirs")
     assert merge(prefer="clone", reviewed=first.state).changes == 2
     assert [storage.Get(path=it).data for it in ("both", "new")] == [b"clone", b"old"]
+
+    for volume in (storage.volume, clone):
+        storage.Put(volume=volume, path="both", data=volume.encode())
+    storage.Put(path="theirs", data=b"")
+    incoming = stub.Diff(pb.DiffRequest(volume=clone, incoming=True, exclude=["t*"]), **options)
+    assert [it.path for it in incoming.differences] == ["both"]
+    assert stub.Resolve(pb.ResolveRequest(volume=clone, paths=["both"]), **options).conflict_count
+    assert stub.Pull(pb.MergeCloneRequest(volume=clone), **options).changes == 1
+    assert merge(delete=True).changes == 1 and storage.Get(path="both").data == clone.encode()

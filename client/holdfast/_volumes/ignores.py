@@ -10,9 +10,8 @@ from functools import lru_cache
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.names import directories_above, shortened
-from holdfast_kvstore.objects.units import CACHES, database_of, index_of, repository_of
+from holdfast_kvstore.objects.units import CACHES, IGNORE_FILE, database_of, index_of, repository_of
 
-IGNORE_FILE = ".holdfastignore"
 PATTERN_BYTES_MAX = 64 << 10
 
 
@@ -72,10 +71,11 @@ def patterns_in(content: bytes) -> list[str]:
     """Returns the lines of an ignore file."""
     if len(content) > PATTERN_BYTES_MAX:
         raise InvalidArgument(f"{IGNORE_FILE} is larger than {PATTERN_BYTES_MAX} bytes")
-    try:
-        return content.decode("utf-8-sig").splitlines()
-    except UnicodeDecodeError as error:
-        raise InvalidArgument(f"{IGNORE_FILE} is not UTF-8: {error}") from None
+    lines = content.decode("utf-8-sig", errors="replace").splitlines()
+    for number, line in enumerate(lines, 1):
+        if "\0" in line or ("\N{REPLACEMENT CHARACTER}" in line and not line.startswith("#")):
+            raise InvalidArgument(f"line {number} of {IGNORE_FILE} is not UTF-8: save it as that")
+    return lines
 
 
 @lru_cache(16)

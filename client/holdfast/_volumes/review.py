@@ -10,7 +10,6 @@ from typing import Literal
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.differences import Diff, DiffPage, State, checked_paths, read_diff
 from holdfast._volumes.ignores import (
-    IGNORE_FILE,
     PATTERN_BYTES_MAX,
     Ignores,
     checked_patterns,
@@ -22,6 +21,7 @@ from holdfast._volumes.namespace import volume_request
 from holdfast._volumes.values import info_of
 from holdfast.errors import (
     ConditionFailed,
+    FailedPrecondition,
     HoldfastError,
     InvalidArgument,
     IsADirectory,
@@ -30,6 +30,7 @@ from holdfast.errors import (
 )
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects.limits import PAGE_MAX
+from holdfast_kvstore.objects.units import IGNORE_FILE
 from holdfast_proto import namespace_pb2 as ns
 
 Side = Literal["clone", "origin"]
@@ -170,15 +171,34 @@ class Review(Listings):
             reviewed: The `state` of a diff. It fails if the origin has changed a path since.
         """
         request = self._merge_request(paths or [], "clone", dry_run=False)
-        request.options.is_pull, request.options.takes_questions = True, False
+        request.options.is_pull = True
         if reviewed is not None:
             request.options.reviewed_position = State.parse(reviewed).origin_position
-        with suppress(NotFound):
-            return run_merge(self._namespace, request, self._ignores(None))[0]
-        # The conflict of a rename has the new path, and the origin's change is at the old one.
-        former = {it.path.removesuffix("/"): it.before.path for it in self.diff() if it.before}
-        request.paths[:] = [former.get(it.removesuffix("/"), it) for it in paths]
-        return run_merge(self._namespace, request, self._ignores(None))[0]
+        run = partial(run_merge, self._namespace, request, self._ignores(None), resolved=paths)
+        try:
+            return run()[0]
+        except (NotFound, FailedPrecondition):
+            related = self._origins_paths(paths)
+            if not related or {*related} == {*paths}:
+                raise
+        request.paths[:] = checked_paths(related)
+        return run()[0]
+
+    def _origins_paths(self, paths: Sequence[str]) -> list[str]:
+        """Returns the origin's changes that conflicts at `paths` are about. After a rename on
+        either side, or between a file and a directory, those have other paths."""
+
+        def is_named(path: str, names: Sequence[str]) -> bool:
+            return any(f"{path}/".startswith(f"{it.removesuffix('/')}/") for it in names)
+
+        own = (it for it in self.diff() if it.before and it.kind == "renamed")
+        wanted = [*paths, *(it.before.path for it in own if it.before and is_named(it.path, paths))]
+        related = []
+        for change in self.diff(incoming=True):
+            ends = [change.path, *([change.before.path] if change.before else [])]
+            is_above = change.kind == "renamed" and any(is_named(it, ends) for it in wanted)
+            related += ends if is_above or any(is_named(it, wanted) for it in ends) else []
+        return list(dict.fromkeys(related))
 
     def _query(
         self,

@@ -49,6 +49,8 @@ MERGED_CHANGES_MAX = 250_000
 """The maximum number of changes in one merge."""
 MERGED_TEXT_BYTES_MAX = 8 << 20
 """Larger files are not merged by lines, and the base of a clone does not keep their data."""
+SEARCHED_CHANGES_MAX = 5000
+"""Among more changes, a merge does not look for a text that was moved and written again."""
 MERGE_INPUTS_MAX = 256
 """The maximum number of exclusions and answers in one step of a merge."""
 SELECTED_PATHS_MAX = 1000

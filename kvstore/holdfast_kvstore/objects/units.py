@@ -7,6 +7,7 @@ CACHES = (
     *(".coverage", ".eslintcache"),
 )
 """What tools write beside code, and make again if it is missing. It is nobody's work."""
+IGNORE_FILE = ".holdfastignore"
 JOURNALS = (b"-wal", b"-journal")
 """The suffixes of the files in which SQLite keeps a part of a database's content."""
 SIDECARS = (*JOURNALS, b"-shm")

@@ -123,11 +123,14 @@ def has_moves(base, later):
     return any(not {*paths} <= {*before.get(it, paths)} for it, paths in places(later).items())
 
 
-def check_nothing_is_lost_silently(base, source, target, result, report):
+def check_nothing_is_lost_silently(base, source, target, result, report, renames):
     """Each side's writes, deletions, moves and modes are in the result, unless a path is named."""
     trees = base, source, target, result
     located = list(map(places, trees))
     named = {it.rstrip("/") for it in report.conflicts}
+    for new, old in renames:  # A conflict in a renamed directory has its new path.
+        moved = (it for it in report.conflicts if it.startswith(new))
+        named |= {(old + it[len(new) :]).rstrip("/") for it in moved}
     for content in {it for each in located for it in each}:
         paths = [each.get(content, []) for each in located]
         # An append keeps the first word, so that finds the file's other versions.
@@ -150,8 +153,8 @@ def check_nothing_is_lost_silently(base, source, target, result, report):
             continue
         if ours != old or theirs != old:
             assert new != old or (ours != old and theirs != old), (content[:9], paths, named)
-        if new[0] in report.combined and paths[1] != paths[0]:
-            continue  # It has replaced a file, and has got the mode that the target gave that one.
+        if new[0] in report.combined and not old == ours == theirs:
+            continue  # It has replaced a file, and has got the mode that the other side gave that one.
         old, ours, theirs, new = (tree[it[0]].mode for tree, it in zip(trees, paths, strict=True))
         assert new == (theirs if ours == old else ours), (content[:9], paths, named)
 

@@ -127,6 +127,15 @@ def test_a_key_merges_and_pulls_no_text_that_it_may_not_read(volume, limited):  
     assert reader.pull().combined == ("text",) and clone.get("text") == b"secret\n\nB\n"
 
 
+def test_a_key_that_cannot_read_the_ignore_file_does_not_merge(volume, limited):  # noqa: F811
+    clone = volume.clone(f"{volume.name}-clone")
+    clone.batch.put({".holdfastignore": b".env", "in/.env": b"", "in/work": b""})
+    names = [volume.name, clone.name]
+    denied(limited(volumes=names, prefixes=["in/"]).volume(clone.name).merge)
+    limited(volumes=names, prefixes=["in/", ".holdfastignore*"]).volume(clone.name).merge()
+    assert [it.path for it in volume.list("in/")] == ["in/work"]
+
+
 def test_the_commands_pull_resolve_exclude_and_delete(run, client, volume):
     volume.batch.put({"both": b"0", "text": b"a\n\nb\n"})
     clone = volume.clone(name := f"{volume.name}-clone")

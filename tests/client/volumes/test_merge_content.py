@@ -9,7 +9,7 @@ import holdfast
 from holdfast._volumes.merging.contents import Contents
 from holdfast_metanode.state import tables
 from holdfast_proto import command_pb2 as records
-from tests.client.volumes.test_merge import LARGE, conflicts_of, contents
+from tests.client.volumes.test_merge import CONFLICTS, LARGE, conflicts_of, contents
 
 LINES = b"".join(b"line %d\n" % number for number in range(300))
 
@@ -180,6 +180,29 @@ def test_a_text_that_was_moved_and_edited_is_found_by_its_lines(
     assert origin.get("lib/moved") == expected and not origin.exists("text")
 
 
+@pytest.mark.parametrize("exclude", [[], ["*.bak"]])
+@pytest.mark.parametrize(("old", "path"), [("app.py", "app.py"), ("dir", "dir/text")])
+def test_an_edit_stays_out_of_the_backup_of_a_save(origin, exclude, old, path):
+    origin.put("dir/text", LINES)
+    clone = origin.clone("clone")
+    clone.rename(old, f"{old}.bak")
+    clone.put(path, LINES)
+    edit(clone, 1, path)
+    edit(origin, 200, path)
+    assert clone.merge(exclude=exclude).combined == (path,)
+    assert b"clone 1" in origin.get(path) and b"origin 200" in origin.get(path)
+    assert origin.exists(f"{old}.bak") != bool(exclude)
+
+
+@pytest.mark.parametrize("mover", ["clone", "origin"])
+def test_deleting_a_text_that_was_moved_and_written_again_is_a_conflict(origin, clone, mover):
+    moving, other = (clone, origin) if mover == "clone" else (origin, clone)
+    moving.rename("app.py", "moved")
+    edit(moving, 1, "moved")
+    other.delete("app.py")
+    assert conflicts_of(clone).keys() == {"moved" if mover == "clone" else "app.py"}
+
+
 def test_an_edit_does_not_follow_another_file_that_resembles_a_deleted_one(origin):
     origin.put("nearly", LINES[:2000])
     clone = origin.clone("clone")
@@ -251,6 +274,30 @@ def test_a_rollback_of_the_origin_brings_back_the_work_that_it_undid(in_process,
         clone.merge(reviewed=state)
     clone.merge()
     assert contents(origin) == contents(clone)
+
+
+def test_what_was_pulled_and_rolled_back_returns_only_after_a_review(origin, clone):
+    origin.snapshot("good")
+    clone.put("work", b"")
+    clone.merge()
+    origin.put("bad", b"")
+    clone.pull()
+    origin.rollback("good")
+    for call in (clone.merge, clone.pull):
+        with pytest.raises(holdfast.FailedPrecondition, match="as reviewed"):
+            call()
+    clone.delete("bad")
+    assert clone.merge(reviewed=clone.diff().state).changes == 1 and clone.pull().changes == 0
+
+
+def test_a_review_covers_a_change_through_another_hard_link(origin):
+    origin.link("binary", "link")
+    clone = origin.clone("clone")
+    clone.put("binary", b"clone")
+    state = clone.diff().state
+    origin.append("link", b"later")
+    with pytest.raises(holdfast.ConditionFailed):
+        clone.merge(reviewed=state, prefer="clone")
 
 
 def test_a_rollback_of_the_clone_does_not_undo_what_it_has_pulled(origin, clone):
@@ -340,6 +387,27 @@ def test_a_resolved_conflict_merges_with_what_the_origin_changes_later(origin, c
     assert origin.get("app.py") == resolved.replace(b"line 200\n", b"origin 200\n")
 
 
+def test_resolving_a_directory_still_combines_what_has_no_conflict(origin):
+    origin.batch.put({"dir/a": LINES, "dir/b": LINES})
+    clone = origin.clone("clone")
+    for volume, number in ((origin, 1), (clone, 200)):
+        edit(volume, 1, "dir/a")
+        edit(volume, number, "dir/b")
+    assert clone.resolve(["dir"]).conflicts.keys() == {"dir/a"}
+    clone.merge()
+    assert b"origin 1" in origin.get("dir/b") and b"clone 1" in origin.get("dir/a")
+
+
+@pytest.mark.parametrize("reason", CONFLICTS)
+def test_resolving_the_paths_that_are_named_ends_each_kind_of_conflict(origin, reason):
+    origin.put("file", LARGE + b"file")
+    clone = origin.clone("clone")
+    for change, volume in zip(CONFLICTS[reason], (clone, origin), strict=True):
+        change(volume)
+    clone.resolve(list(conflicts_of(clone)))
+    assert not clone.merge().conflicts
+
+
 def test_a_merge_can_delete_its_clone_but_only_a_whole_one(in_process, origin, clone):
     clone.put("new", LARGE)
     clone.snapshot("kept")
@@ -388,6 +456,15 @@ def test_what_is_excluded_stays_for_a_later_merge(origin, clone):
     clone.rename("binary", "build/binary")
     with pytest.raises(holdfast.FailedPrecondition, match="its new path is excluded"):
         clone.merge()
+
+
+def test_an_ignore_file_in_another_encoding_is_read_or_refused(clone):
+    clone.batch.put({".holdfastignore": "# café\n.*".encode("latin-1"), ".env": b""})
+    assert not list(clone.diff())
+    for encoding in ("utf-16", "utf-16-le"):
+        clone.put(".holdfastignore", ".*".encode(encoding))
+        with pytest.raises(holdfast.InvalidArgument, match="not UTF-8"):
+            clone.merge()
 
 
 def test_random_patterns_exclude_what_git_ignores(origin, tmp_path):

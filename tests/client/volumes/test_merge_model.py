@@ -35,6 +35,7 @@ class Family(RuleBasedStateMachine):
         self.snapshots = []
         self.origins, self.bases = {}, {}
         """For each clone, its origin, and each base with the merges and pulls that led to it."""
+        self.pulls = set()
         self.applied = {"origin": frozenset()}
         """For each volume and snapshot, the merges and pulls that no rollback has undone."""
 
@@ -167,6 +168,10 @@ class Family(RuleBasedStateMachine):
         selected = selected and [*selected, name]
         run = partial(clone.pull if is_pull else clone.merge, paths=selected)
         diff = partial(clone.diff, paths=selected, incoming=is_pull)
+        if not is_pull:
+            run = partial(run, reviewed=diff().state)
+        elif not self.applied[clone.name] & self.pulls <= needs and self.is_refused(run):
+            return
         own, before = tree_of(source), tree_of(target)
         changed = {it for it in changed_paths(base, own) if model.is_selected(it, selected)}
         assert {it.path for it in diff(renames=False)} == changed
@@ -177,6 +182,7 @@ class Family(RuleBasedStateMachine):
         )
         has_moves = has_moves or model.has_moves(base, own) or model.has_moves(base, before)
         expected = model.merged(base, own, before, changed)
+        renames = [(it.path, it.before.path) for it in diff() if it.kind == "renamed"]
         try:
             report = run(prefer=prefer)
         except holdfast.MergeConflict:
@@ -187,14 +193,23 @@ class Family(RuleBasedStateMachine):
         after, taken = tree_of(target), model.with_paths_of(base, own, changed)
         assert tree_of(source) == own and not list(diff())
         self.applied[target.name] |= {name}
+        self.pulls |= {name} if is_pull else set()
         self.bases[clone.name].append((needs | {name}, taken))
         if not has_moves:
             assert bool(report.conflicts) == (expected is None)
         if expected is not None and (before == base or not has_moves):
             assert after == expected and not report.conflicts
-        model.check_nothing_is_lost_silently(base, taken, before, after, report)
+        model.check_nothing_is_lost_silently(base, taken, before, after, report, renames)
         winner = {"clone": clone, "origin": origin, None: None}[prefer]
         self.check_winner(*map(model.places, (base, taken, before, after)), winner, source)
+
+    def is_refused(self, pull):
+        """A clone cannot pull while a rollback has made an earlier pull a part of its work."""
+        try:
+            pull(paths=None, prefer="clone", dry_run=True)
+        except holdfast.FailedPrecondition as error:
+            return "merge it as reviewed" in str(error)
+        return False
 
     def check_winner(self, base, source, target, result, winner, source_volume):
         """The preferred side loses nothing that it has written. Nor does a target lose a file that

@@ -110,6 +110,16 @@ def test_a_database_is_not_moved_away_from_the_other_sides_journal(shell, origin
     assert "app.db" in conflicts_of(clone)
 
 
+def test_a_database_whose_move_loses_stays(shell, origin, tmp_path):
+    shell(origin, sys.executable, "-c", WRITER, "base", "100", "closed")
+    clone = origin.clone("clone")
+    shell(origin, sys.executable, "-c", WRITER, "origin", "0", "killed")
+    origin.put("taken", b"")
+    clone.rename("app.db", "taken")
+    clone.merge(prefer="origin")
+    assert rows_of(origin, tmp_path / "result") == {"base": 100}
+
+
 # ---------------------------------------------------------------------------- git
 
 
@@ -165,6 +175,31 @@ def test_the_lock_of_a_git_that_was_killed_stays_in_its_clone(shell, repository)
         commit(shell, clone, line, "touch .git/index.lock .git/refs/heads/main.lock")
         assert ".git/index.lock" in clone.merge().excluded
     commit(shell, repository, 20)
+
+
+def test_stashes_and_the_commits_of_worktrees_stay_reachable(shell, repository):
+    clone = repository.clone("clone")
+    stashes = "for it in one two; do echo $it > file; git stash -q -m $it; done"
+    worktree = "git worktree add -q --detach tree; git -C tree commit -q --allow-empty -m tree"
+    shell(clone, f"{stashes}; {worktree}; rm -r tree")
+    commit(shell, repository, 10)
+    clone.merge()
+    assert {"one", "two", "tree"} <= subjects(shell, repository)
+
+
+def test_a_pull_after_a_merge_leaves_the_clone_its_branch(shell, repository):
+    clone = repository.clone("clone")
+    shell(clone, "git checkout -qb topic")
+    commit(shell, clone, 1)
+    commit(shell, repository, 10)
+    clone.merge()
+    clone.pull()
+    assert shell(clone, "git branch --show-current; git log --format=%s") == [
+        "topic",
+        "clone-1",
+        "base",
+    ]
+    assert "origin-10" in subjects(shell, clone)
 
 
 def test_a_merge_after_a_pull_leaves_the_origin_its_branch(shell, repository):

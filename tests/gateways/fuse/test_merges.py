@@ -2,12 +2,15 @@
 
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+import holdfast
 from tests.support.fuse.mounts import GIT, Mount
 
 pytestmark = [pytest.mark.process, pytest.mark.full]
@@ -30,6 +33,23 @@ def test_a_merge_has_what_write_back_mounts_hold_and_mounts_see_it(flash_cluster
         assert (origin / "work/edited").read_bytes() == b"edited"
         assert len(list((origin / "work/src").iterdir())) == 51
         assert not (origin / "work/lib").exists()
+
+
+def test_a_database_is_not_replaced_under_an_open_connection(flash_cluster, volume, tmp_path):
+    with Mount(flash_cluster, volume.name, tmp_path / "origin") as origin:
+        with closing(sqlite3.connect(origin / "app.db")) as database:
+            database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t (it)")
+        clone = volume.clone(f"{volume.name}-clone")
+        with Mount(flash_cluster, clone.name, tmp_path / "clone") as agent:
+            with closing(sqlite3.connect(agent / "app.db")) as database:
+                database.executescript("INSERT INTO t VALUES (1)")
+        with closing(sqlite3.connect(origin / "app.db")) as database:
+            assert not database.execute("SELECT * FROM t").fetchall()
+            with pytest.raises(holdfast.FailedPrecondition, match="open in the origin"):
+                clone.merge()
+        clone.merge()
+        with closing(sqlite3.connect(origin / "app.db")) as database:
+            assert database.execute("SELECT * FROM t").fetchall() == [(1,)]
 
 
 # What each agent does in its clone. Several edit one file, and some edit files that others move.

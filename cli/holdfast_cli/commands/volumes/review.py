@@ -207,6 +207,7 @@ def resolve(
     if as_json:
         print_json({"resolved": dict(report.conflicts), "changes": report.changes})
     else:
+        _print_report(True, report, as_json)
         pulled = f", and pulled {counted(report.changes, 'change')}" * bool(report.changes)
         say(f"resolved {counted(len(report.conflicts), 'conflict')} in {clone}{pulled}")
 

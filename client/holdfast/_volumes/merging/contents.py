@@ -72,9 +72,12 @@ class Contents:
             return _Answer(verdict=_Answer.KEEP)
         if _is_equal(trees, base, target):
             return _Answer(verdict=_Answer.TAKE)
-        if base and base.layout.size <= MERGED_TEXT_BYTES_MAX and not (source and target):
-            side = TARGET if source else SOURCE
+        is_text = base is not None and base.layout.size <= MERGED_TEXT_BYTES_MAX
+        lacking = [side for side, file in ((TARGET, target), (SOURCE, source)) if not file]
+        for side in lacking if is_text else ():
             if moved_to := self._moved(side).destination(path):
+                if not (source or target):
+                    return _Answer(verdict=_Answer.CONFLICT, moved_to=moved_to)
                 (moved,) = self._load(side, [moved_to])
                 source, target = source or moved, target or moved
         files = [

@@ -16,7 +16,7 @@ from holdfast._volumes.merging.contents import Contents
 from holdfast._volumes.merging.repositories import answer_for_repository
 from holdfast._volumes.merging.trees import Trees
 from holdfast._volumes.namespace import Namespace
-from holdfast.errors import HoldfastError, MergeConflict, Unavailable
+from holdfast.errors import HoldfastError, InvalidArgument, MergeConflict, Unavailable
 from holdfast_kvstore.objects.limits import MERGE_INPUTS_MAX
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
@@ -50,16 +50,19 @@ class _InterruptedError(Exception):
 
 
 def run_merge(
-    namespace: Namespace, request: ns.MergeRequest, ignores: Ignores
+    namespace: Namespace, request: ns.MergeRequest, ignores: Ignores, resolved: Sequence[str] = ()
 ) -> tuple[MergeReport, str]:
-    """Returns the report, and the clone's state if all of it is merged. Raises MergeConflict."""
+    """Returns the report, and the clone's state if all of it is merged. Raises MergeConflict.
+
+    The files in `resolved` are not combined, because the user has done that.
+    """
     request.merge_id = os.urandom(16)
     request.options.caches[:] = ignores.caches
     end_s = monotonic() + _RETRY_S
     while True:
         try:
             with ExitStack() as held:
-                report, state = _Attempt(namespace, request, ignores, end_s, held).run()
+                report, state = _Attempt(namespace, request, ignores, end_s, held).run(resolved)
             break
         except _InterruptedError:
             if monotonic() > end_s:
@@ -104,13 +107,13 @@ class _Attempt:
         self._ignores = ignores
         self._stepped_s = 0.0
 
-    def run(self) -> tuple[MergeReport, str]:
+    def run(self, resolved: Sequence[str]) -> tuple[MergeReport, str]:
         if self._ignores.has_patterns:
             self._step(is_incomplete=True)
             self._give(self._trees.excluded())
         while (outcome := self._step()).state != outcome.FINISHED:
             if outcome.questions:
-                self._give(self._answers(outcome.questions))
+                self._give(self._answers(outcome.questions, resolved))
         found = self._found
         conflicts = dict(sorted((it.path, it.reason) for it in found.conflicts))
         combined, excluded = (tuple(sorted({*it})) for it in (found.combined, found.excluded))
@@ -125,14 +128,24 @@ class _Attempt:
     def _contents(self) -> Contents:
         return Contents(self._trees)
 
-    def _answers(self, questions: Sequence[ns.MergeQuestion]) -> Iterator[ns.MergeAnswer]:
+    def _answers(
+        self, questions: Sequence[ns.MergeQuestion], resolved: Sequence[str]
+    ) -> Iterator[ns.MergeAnswer]:
         """What the key may not read on both sides gets no answer, and so is a conflict."""
         readable = [it for it in questions if self._trees.may_read(it.path, it.target_path)]
         for directory in (it.path for it in readable if it.path.endswith("/")):
             answers, note = answer_for_repository(self._trees, directory)
+            if resolved and answers[-1].verdict == ns.MergeAnswer.CONFLICT:
+                raise InvalidArgument(
+                    f"the conflict of the git repository {shortened(directory)} cannot be "
+                    "marked as resolved: exclude it from the merge, and use `git fetch`"
+                )
             self._notes |= {directory: note} if note else {}
             yield from answers
-        yield from self._contents.answers([it for it in readable if not it.path.endswith("/")])
+        files = [it for it in readable if not it.path.endswith("/")]
+        yield from self._contents.answers(
+            [it for it in files if {it.path, it.target_path}.isdisjoint(resolved)]
+        )
 
     def _give(self, inputs: Iterator[str] | Iterator[ns.MergeAnswer]) -> None:
         """Collects input for the next step, and sends it ahead whenever it fills a step."""

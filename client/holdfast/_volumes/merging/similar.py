@@ -6,12 +6,11 @@ from collections import Counter
 from itertools import islice
 
 from holdfast._volumes.merging.trees import BASE, Tree, Trees
-from holdfast_kvstore.objects.limits import MERGED_TEXT_BYTES_MAX
+from holdfast_kvstore.objects.limits import MERGED_TEXT_BYTES_MAX, SEARCHED_CHANGES_MAX
 from holdfast_kvstore.objects.units import repository_of
 
-_DIFFERENCES_MAX = 5000
 _READ_BYTES_MAX = 32 << 20
-"""If a side has changed more than these, nothing is searched, and the file has a conflict."""
+"""If a side has deleted and added more than this, nothing is searched."""
 _SIMILARITY_MIN = 0.5
 """As in git."""
 _Lines = Counter[bytes]
@@ -22,7 +21,7 @@ class MovedTexts:
 
     def __init__(self, trees: Trees, tree: Tree) -> None:
         self._trees = trees
-        differences = list(islice(trees.changes(tree), _DIFFERENCES_MAX))
+        differences = list(islice(trees.changes(tree), SEARCHED_CHANGES_MAX))
         self._renamed = {
             it.before.path: it.path for it in differences if it.kind == "renamed" and it.before
         }
@@ -37,7 +36,7 @@ class MovedTexts:
             for kind in ("deleted", "added")
         )
         is_large = sum(it.size for it in (*deleted, *added)) > _READ_BYTES_MAX
-        if is_large or len(differences) == _DIFFERENCES_MAX:
+        if is_large or len(differences) == SEARCHED_CHANGES_MAX:
             deleted = added = []
         self._deleted = _lines(trees, BASE, [it.path for it in deleted])
         self._added = _lines(trees, tree, [it.path for it in added])

@@ -39,7 +39,8 @@ class Trees:
         ignores: Ignores,
     ) -> None:
         self._namespace, self._keep_alive, self._held = namespace, keep_alive, held
-        self.source_name, self._ignores = outcome.source, ignores
+        self.source_name, self.target_name = outcome.source, outcome.target
+        self._ignores = ignores
         source, self._target = (
             namespace.call(methods.DESCRIBE_VOLUME, volume_request(it))
             for it in (outcome.source, outcome.target)

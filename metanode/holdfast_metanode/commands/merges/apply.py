@@ -36,7 +36,7 @@ def merge_volume(change: Change, command: records.MergeCommand) -> records.Resul
     if target.merge.digest != digest:
         if request.is_continued:
             return records.Result(merge=ns.MergeOutcome(state=ns.MergeOutcome.INTERRUPTED))
-        check_may_begin(change, request, sides)
+        check_may_begin(change, command, sides)
         staging.check_turn(target, change.now_ms)
     elif not staging.is_valid(writer, sides):
         staging.end(change, target)

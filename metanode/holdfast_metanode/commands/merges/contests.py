@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_kvstore.namespace.tree import FILE, Node, split
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.names import directories_above
+from holdfast_kvstore.objects.limits import SEARCHED_CHANGES_MAX
+from holdfast_kvstore.objects.names import directories_above, shortened
 from holdfast_kvstore.objects.units import SIDECARS, database_of, repository_of
 from holdfast_metanode.commands.merges.databases import Database, has_same_rows
 from holdfast_metanode.commands.merges.moves import Moves
@@ -23,6 +25,7 @@ from holdfast_metanode.state.namespace.comparison import (
     listed,
 )
 from holdfast_metanode.state.namespace.diff import Difference
+from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_proto import namespace_pb2 as ns
 
 _QUESTIONS_MAX = 100
@@ -75,7 +78,11 @@ class Contests:
 
     def _ask_about_repository(self, path: bytes) -> None:
         step = self._step
-        if step.has_target_changed(path):
+        # A clone's branches can differ from the origin's although they are those of the base.
+        is_pulled = step.sides.is_pull and all(
+            it.directory(path) for it in (step.source, step.target.tree)
+        )
+        if is_pulled or step.has_target_changed(path):
             self._plan.put(Table.KEPT, path)
             step.progress.leaves_paths |= step.sides.is_pull
             self._add_question(path, path)
@@ -90,28 +97,57 @@ class Contests:
         if is_same(before, after) or not all(it.inode.kind == FILE for it in nodes):
             return
         pairs = (before, after), (before, found), (after, found)
-        if len(nodes) > 1 and not any(is_known_equal(*it) for it in pairs):
+        if len(nodes) > 1:
+            is_open = not any(is_known_equal(*it) for it in pairs)
+        else:
+            is_open = before is not None and self._may_be_rewritten_elsewhere(before)
+        if is_open:
             self._add_question(path, found.path if found else path)
+
+    def _may_be_rewritten_elsewhere(self, before: Node) -> bool:
+        """Returns whether a file that both sides lack could be one of their new files."""
+        has_new_files = self._plan.has(Table.TARGET_MOVES) or self._plan.has(Table.SOURCE_MOVES)
+        is_found = self._moves.in_target(before) or self._moves.in_source(before)
+        is_small = self._step.progress.differences <= SEARCHED_CHANGES_MAX
+        return has_new_files and is_small and not is_found
 
     def _add_question(self, path: bytes, target_path: bytes) -> None:
         if self._step.options.takes_questions:
             self._step.outcome.questions.add(path=path.decode(), target_path=target_path.decode())
 
     def _settle(self, database: Database) -> None:
-        if database.is_target_untouched:
-            return
         paths, base, source, target = database
+        has_news = not (has_same_rows(source, base) or has_same_rows(source, target))
+        if has_news and database.is_target_untouched:
+            self._require_closed(database)
+            return  # Its files are merged like any others.
         for path in paths:
             self._plan.put(Table.KEPT, path)
-        if has_same_rows(source, base) or has_same_rows(source, target):
-            return
-        reason = "a database that both sides have changed, in it or in its journal"
-        if has_same_rows(target, base) or self._step.conflict(paths[0], reason):
+        if has_news and self._may_replace(database):
+            self._require_closed(database)
             for path in paths:
                 self._plan.force(ns.MergeAnswer(path=path.decode(), verdict=ns.MergeAnswer.TAKE))
-        if not has_same_rows(target, base) and self._step.does_clone_win:
-            for path in paths:
-                self._step.overwrites(path)
+
+    def _may_replace(self, database: Database) -> bool:
+        step, (paths, base, _, target) = self._step, database
+        # The put at the other end of a move may lose, and the database would then be gone.
+        is_moved = step.target_wins and base[0] and self._moves.in_source(base[0])
+        if has_same_rows(target, base) and not is_moved:
+            return True
+        for path in paths if step.does_clone_win else ():
+            step.overwrites(path)
+        reason = "a database that both sides have changed, in it or in its journal"
+        return step.conflict(paths[0], reason)
+
+    def _require_closed(self, database: Database) -> None:
+        """A connection that stayed open would delete the new journal when it is closed."""
+        step = self._step
+        locks = Locks(step.writer, step.sides.target, step.batch.now_ms)
+        if any(locks.is_locked(it.number) for it in database.target if it):
+            raise FailedPrecondition(
+                f"a program has the database {shortened(database.paths[0].decode())} open in the "
+                f"{step.names['target']}: stop that program, or exclude the database"
+            )
 
     def apply_forced(self) -> Iterator[None]:
         step, target = self._step, self._step.target

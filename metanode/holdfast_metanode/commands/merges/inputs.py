@@ -54,11 +54,17 @@ def store_input(step: Step, given: ns.MergeInput) -> None:
             plan.put(Table.ABOVE_EXCLUDED, directory)
     for answer in given.answers:
         path = encode_literal(answer.path)
-        if answer.moved_to and step.source.exact(path):
-            plan.put(Table.TARGET_MOVES, path, encode_file_path(answer.moved_to))
+        if answer.moved_to:
+            _note_move(step, path, encode_file_path(answer.moved_to))
         if not answer.is_in_repository:
             plan.put(Table.ANSWERS, path, answer.SerializeToString())
         elif plan.get(Table.KEPT, repository_of(path) or b""):
             plan.force(answer)
         else:
             raise InvalidArgument("the merge has not asked about this repository")
+
+
+def _note_move(step: Step, old: bytes, new: bytes) -> None:
+    for table, tree in ((Table.SOURCE_MOVES, step.source), (Table.TARGET_MOVES, step.target.tree)):
+        if tree.exact(new) and not tree.exact(old):
+            step.plan.put(table, old, new)

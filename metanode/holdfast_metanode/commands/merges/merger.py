@@ -85,7 +85,12 @@ class Merger:
     def _find_changes(self) -> Iterator[None]:
         step, progress = self._step, self._progress
         is_first = not progress.rename_rounds
-        diff = step.diff(progress.clone_layer, step.selection, finds_renames=is_first)
+        diff = step.diff(
+            progress.clone_layer,
+            step.selection,
+            finds_renames=is_first,
+            sees_backups=progress.settles,
+        )
         counted, guard = 0, DatasetGuard(step)
         for position, change in diff.walk(progress.cursor):
             progress.cursor, progress.names = position, progress.names + 1

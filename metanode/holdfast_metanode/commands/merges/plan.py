@@ -95,5 +95,10 @@ class Plan:
         return ns.MergeAnswer.FromString(self.get(Table.ANSWERS, path) or b"")
 
 
+def inode_mark(number: int) -> bytes:
+    """Returns a key for a table that no path has."""
+    return b"\0%d" % number
+
+
 def _digest(key: bytes) -> bytes:
     return hashlib.blake2b(key, digest_size=16).digest()

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.errors import ConditionFailed, Expired
 from holdfast_kvstore.objects.names import directories_above, shortened
-from holdfast_metanode.commands.merges.plan import Plan, Table
+from holdfast_metanode.commands.merges.plan import Plan, Table, inode_mark
 from holdfast_metanode.commands.merges.step import Step
 from holdfast_metanode.state.namespace.change_log import changes_after
 
@@ -27,7 +27,9 @@ def check_review(step: Step) -> Iterator[None]:
                 )
             paths = [change.path, *([change.source] if change.kind == "rename" else [])]
             is_tree = change.kind in ("rename", "delete")
-            if path := next((it for it in paths if _touches(plan, it.encode(), is_tree)), None):
+            is_linked = not is_tree and plan.get(Table.OVERWRITTEN, inode_mark(change.inode))
+            touched = (it for it in paths if is_linked or _touches(plan, it.encode(), is_tree))
+            if path := next(touched, None):
                 raise ConditionFailed(
                     f"{shortened(path)} has changed in the origin since the review, and that "
                     "change would be overwritten: review it again"

@@ -11,10 +11,11 @@ from typing import NamedTuple
 from holdfast_kvstore.errors import ConditionFailed, FailedPrecondition, NotFound
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.objects.units import IGNORE_FILE
 from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.bases import base_of
+from holdfast_metanode.state.namespace.bases import base_of, has_pulled_since
 from holdfast_metanode.state.namespace.change_log import reset_position
 from holdfast_metanode.state.namespace.diff_reads import clone_of, state_name
 from holdfast_metanode.state.namespace.layers import tree_of
@@ -73,12 +74,14 @@ def authorized(change: Change, command: records.MergeCommand) -> Sides:
     return Sides(source, target, base_of(reader, clone, state), selection, is_pull)
 
 
-def check_may_begin(change: Change, request: ns.MergeRequest, sides: Sides) -> None:
+def check_may_begin(change: Change, command: records.MergeCommand, sides: Sides) -> None:
     """Raises unless a merge may begin, and recalls the leases that conflict with it."""
-    source, target = sides.source, sides.target
+    request, source, target = command.request, sides.source, sides.target
     require_unleased(change, source, [DELEGATION])
     if not sides.is_pull:
         _check_state(change, request, sides)
+    if change.hot.rules.settles_merges:
+        _check_clone(change, command, target if sides.is_pull else source, sides)
     trees = [tree_of(change.reader, it, source) for it in (source.layer, sides.base.layer)]
     for path in map(str.encode, request.paths):
         visible = list(filter(sides.selection.includes, (path, path + b"/")))
@@ -89,6 +92,25 @@ def check_may_begin(change: Change, request: ns.MergeRequest, sides: Sides) -> N
             raise NotFound(f"{shortened(path.decode())} does not exist in {where}")
     before_change(change.writer, target, change.now_ms)
     require_unleased(change, target)
+
+
+def _check_clone(
+    change: Change, command: records.MergeCommand, state: ns.VolumeRecord, sides: Sides
+) -> None:
+    """Raises if the merge would take more from the clone than its user can expect."""
+    reader, rights = change.reader, change.caller_of(command.batch.principal).rights_in(state.name)
+    is_blind = not rights.allows(Action.READ, IGNORE_FILE)
+    if is_blind and tree_of(reader, state.layer, state).exact(IGNORE_FILE.encode()):
+        raise rights.refusal(
+            f"read {IGNORE_FILE!r} in {state.name!r}, which says what to leave out"
+        )
+    is_reviewed = command.request.options.HasField("reviewed_position") and not sides.is_pull
+    if not is_reviewed and has_pulled_since(clone_of(reader, state), state, sides.base):
+        raise FailedPrecondition(
+            f"a rollback of the origin has undone a merge of clone {state.name!r}, and what the "
+            "clone had pulled now counts as its work: check its diff, remove what must not come "
+            "back, and merge it as reviewed"
+        )
 
 
 def _check_state(change: Change, request: ns.MergeRequest, sides: Sides) -> None:

@@ -9,7 +9,7 @@ from holdfast_kvstore.objects.names import directories_above
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.merges.base import NextBase
-from holdfast_metanode.commands.merges.plan import Plan, Table
+from holdfast_metanode.commands.merges.plan import Plan, Table, inode_mark
 from holdfast_metanode.commands.merges.sides import Sides
 from holdfast_metanode.commands.merges.target import Target
 from holdfast_metanode.state.change import Change
@@ -106,18 +106,20 @@ class Step:
         """Notes that the origin's own version of a path gives way, which a review must cover."""
         if not self.options.HasField("reviewed_position"):
             return
+        if not self.sides.is_pull and (node := self.target.tree.exact(path)):
+            self.plan.put(Table.OVERWRITTEN, inode_mark(node.number))  # It may have other links.
         for each in {path, self.plan.mapped(Table.FORMER_PATHS, path) or path}:
             self.plan.put(Table.OVERWRITTEN, each.removesuffix(b"/"))
             for directory in directories_above(each):
                 self.plan.put(Table.ABOVE_OVERWRITTEN, directory)
 
-    def diff(self, layer: int, selection: Selection, *, finds_renames: bool) -> Diff:
+    def diff(self, layer: int, selection: Selection, **options: bool) -> Diff:
         """Compares the base with the source's layer or the target's."""
         self.base.save()
         if self.progress.settles:
             Editor.save(self._editor)
         compared = self.progress.base_layer, layer
-        return Diff(self.writer, self.clone, compared, selection, finds_renames=finds_renames)
+        return Diff(self.writer, self.clone, compared, selection, **options)
 
     def has_target_changed(self, directory: bytes) -> bool:
         """Returns whether the target has changed anything in a directory. In doubt, it has."""

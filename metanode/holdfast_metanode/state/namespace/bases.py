@@ -24,9 +24,11 @@ def base_of(reader: Reader, clone: ns.VolumeRecord, state: ns.VolumeRecord) -> n
     return bases[_holding(bases, origin, state)]
 
 
-def is_base_undone(reader: Reader, clone: ns.VolumeRecord) -> bool:
-    """Returns whether a rollback has undone the clone's last merge or pull."""
-    return base_of(reader, clone, clone).layer != clone.base_layer
+def has_pulled_since(clone: ns.VolumeRecord, state: ns.VolumeRecord, base: ns.Base) -> bool:
+    """Returns whether `state` has a pull that is newer than its base. That happens if a rollback of
+    the origin has undone the merge before that pull."""
+    pulls = (it.clone_position for it in _bases(clone))
+    return any(it > base.clone_position and _has_change(state, it) for it in pulls)
 
 
 def base_layers(clone: ns.VolumeRecord) -> list[int]:

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 from typing import NamedTuple
 
 from holdfast_kvstore.namespace.entries import find_entry, scan_entries
-from holdfast_kvstore.namespace.tree import Node, Tree, inode_key
+from holdfast_kvstore.namespace.tree import Node, Tree, inode_key, split
 from holdfast_kvstore.objects.diff_cursors import DISPLACED, PRESENT
 from holdfast_metanode.state.namespace.comparison import changed_fields, listed
 from holdfast_metanode.state.namespace.layers import tree_of, unshared_layers
@@ -23,6 +23,9 @@ from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.selection import END, Selection
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
+
+_SAMPLED_NAMES = 16
+"""A directory is a new version of another if one of its first names was in that one too."""
 
 
 class Difference(NamedTuple):
@@ -48,6 +51,8 @@ class Diff:
     Args:
         volume: The volume to name in errors.
         finds_renames: If False, each path is compared only with the same path.
+        sees_backups: Whether what has moved aside for a new version of itself counts as a copy, as
+            when an editor saves with a backup. Otherwise it counts as renamed.
     """
 
     def __init__(
@@ -58,7 +63,9 @@ class Diff:
         selection: Selection,
         *,
         finds_renames: bool,
+        sees_backups: bool = False,
     ) -> None:
+        self._sees_backups = sees_backups
         self._before, self._after = (tree_of(reader, it, volume) for it in layers)
         unshared, shared = unshared_layers(reader, layers)
         self.is_related = bool(shared)
@@ -174,6 +181,8 @@ class Diff:
         old, new = (
             next(known_paths(tree, number, other), b"") for tree, other in (trees, trees[::-1])
         )
+        if old and self._sees_backups and self._has_successor(old, number):
+            return None
         if old and new and self._selection.reaches(old) and not self._selection.reaches(new):
             self.left_behind = old, new
         if not all(path and self._selection.includes(path) for path in (old, new)):
@@ -182,6 +191,17 @@ class Diff:
         # do not report a rename.
         present = self._before.exact(new)
         return None if present and self._shared.get(inode_key(present.number)) is None else old
+
+    def _has_successor(self, old: bytes, number: int) -> bool:
+        """Returns whether the later state has a new version where an inode used to be."""
+        directory, name = split(old)
+        other = find_entry(self._after.rows, self._before.directory(directory) or 0, name)
+        self._after.lookups += 1
+        if other in (None, number) or not name.endswith(b"/"):
+            return other not in (None, number)
+        entries = islice(scan_entries(self._after.rows, other or 0, b""), _SAMPLED_NAMES)
+        self._after.lookups += _SAMPLED_NAMES
+        return any(find_entry(self._before.rows, number, it) for it, found in entries if found)
 
 
 def _scan(tree: Tree, directory: Node, start: bytes, side: int) -> Iterator[tuple[bytes, int, int]]:

@@ -73,6 +73,11 @@ class Locks:
             ended.add(held.session)
         return None
 
+    def is_locked(self, inode: int) -> bool:
+        """Returns whether a session that has not expired holds a lock on a file."""
+        sessions = {held.session for held in self._held(inode)}
+        return any(self.session(it).expires_at_ms > self._now_ms for it in sessions)
+
     def set(self, inode: int, wanted: ns.FileLock) -> None:
         """Replaces what the owner holds in a range. Raises Expired, QuotaExceeded."""
         record, held = self.session(wanted.session), replaced(self._held(inode), wanted)

@@ -335,7 +335,14 @@ class Reads:
             selection.without_caches(operation.caches),
             not operation.ignores_renames,
         )
-        return Diff(self._reader, tree.volume, layers, selection, finds_renames=renames)
+        return Diff(
+            self._reader,
+            tree.volume,
+            layers,
+            selection,
+            finds_renames=renames,
+            sees_backups=not operation.earlier_volume,
+        )
 
     def _read_merge(
         self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult
