@@ -154,7 +154,7 @@ def check_nothing_is_lost_silently(base, source, target, result, report, renames
         if ours != old or theirs != old:
             assert new != old or (ours != old and theirs != old), (content[:9], paths, named)
         if new[0] in report.combined and not old == ours == theirs:
-            continue  # It has replaced a file, and has got the mode that the other side gave that one.
+            continue  # It has replaced a file whose mode the other side has changed.
         old, ours, theirs, new = (tree[it[0]].mode for tree, it in zip(trees, paths, strict=True))
         assert new == (theirs if ours == old else ours), (content[:9], paths, named)
 

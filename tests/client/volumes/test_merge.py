@@ -179,6 +179,14 @@ def test_new_attributes_leave_a_file_its_inode(origin, clone):
     assert after.metadata == {"a": "b"} and origin.get("file") == LARGE
 
 
+@pytest.mark.parametrize("paths", [None, ["dir"]])
+def test_a_directory_that_was_deleted_and_filled_again_loses_its_mode(origin, clone, paths):
+    clone.delete("dir", recursive=True)
+    clone.put("dir/a", b"again")
+    clone.merge(paths=paths)
+    assert origin.stat("dir").mode == 0o755 and not list(clone.diff())
+
+
 def test_paths_that_name_nothing_or_half_of_a_rename_are_refused(origin, clone):
     clone.rename("dir", "moved")
     with pytest.raises(holdfast.NotFound, match="typo"):

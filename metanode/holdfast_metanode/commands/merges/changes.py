@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.namespace.tree import FILE, Node
 from holdfast_kvstore.objects.access import Action
-from holdfast_metanode.commands.merges.placing import place, twin_of
+from holdfast_metanode.commands.merges.placing import make_plain, place, twin_of
 from holdfast_metanode.commands.merges.plan import DELETIONS, PUTS
 from holdfast_metanode.commands.merges.step import Step
 from holdfast_metanode.state.namespace.comparison import (
@@ -32,6 +32,8 @@ class Changes:
             self._delete(Difference(path, listed(self._base.tree.exact(path)), None))
             if self._enters_base(path):
                 self._base.remove(path)
+                if self._step.progress.settles:
+                    make_plain(self._base, path)
             yield
 
     def apply_puts(self) -> Iterator[None]:

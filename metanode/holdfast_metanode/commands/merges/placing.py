@@ -66,6 +66,15 @@ def place(editor: Editor, source: Node) -> Node:
     return node
 
 
+def make_plain(editor: Editor, path: bytes) -> None:
+    """Resets the mode and owner of a deleted directory that stays because something is in it."""
+    node = editor.tree.exact(path) if path.endswith(b"/") else None
+    if node is not None and node.inode.implicit:
+        plain = new_inode(DIRECTORY, 0)
+        node.inode.mode, node.inode.uid, node.inode.gid = plain.mode, plain.uid, plain.gid
+        editor.update(node.number, node.inode)
+
+
 def rename_of(source: bytes, path: bytes) -> ops.Rename:
     """Returns the operation that moves `source` to `path`."""
     message = ns.WriteOperation(source=source.decode(), path=path.decode())

@@ -13,7 +13,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import directories_above
 from holdfast_metanode.commands.files import permissions
 from holdfast_metanode.commands.files.context import FILE_OPERATIONS, Batch
-from holdfast_metanode.commands.merges.placing import copy_attributes, place
+from holdfast_metanode.commands.merges.placing import copy_attributes, make_plain, place
 from holdfast_metanode.state.namespace.comparison import is_same
 from holdfast_metanode.state.namespace.locations import known_paths
 from holdfast_metanode.state.namespace.selection import Selection
@@ -118,6 +118,8 @@ class Target:
         message.as_object, message.recursive = not recursive, recursive
         operation = self._permitted(message)
         FILE_OPERATIONS[_Kind.DELETE].handler(self.batch, operation, ns.OperationResult())
+        if self._progress.settles and self._source.exact(node.path):
+            make_plain(self._editor, node.path)
         self._progress.changes += 1
 
     def rename(self, source: bytes, moved: Node) -> None:
