@@ -125,7 +125,6 @@ class Review(Listings):
             ConditionFailed: The review is outdated.
         """
         request, ignores = self._merge_request(paths, prefer, dry_run), self._ignores(exclude)
-        request.options.leaves_work = bool(exclude) and not delete
         if delete and (request.paths or self._record.snapshot or self._is_key_limited()):
             raise InvalidArgument(
                 "a merge can delete only a clone that it merges in full: leave out the paths and "

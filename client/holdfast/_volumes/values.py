@@ -182,6 +182,8 @@ class VolumeInfo:
     """Whether the cluster encrypts its data at rest. Only `Volume.info` reports it."""
     hides_usage: bool = False
     """Whether the key covers only some paths. Usage, quotas and `snapshots` are then 0."""
+    is_clone: bool = False
+    """Whether it is a clone. Unlike `origin`, this is also told to a key for only the clone."""
     is_checkpoint: bool = False
     """Whether a key without `manage` took this snapshot. Such a key can use only those."""
     expires_at_ms: int = 0
@@ -220,6 +222,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         UNFINISHED_IMPORT in record.settings.properties,
         is_encrypted=record.is_encrypted,
         hides_usage=record.hides_usage,
+        is_clone=bool(record.origin_id),
         is_checkpoint=record.is_checkpoint,
         expires_at_ms=record.expiry.at_ms,
         expires_unmerged=record.expiry.includes_unmerged,

@@ -31,9 +31,9 @@ from holdfast_gateways.fuse.handover.predecessor import hand_over
 from holdfast_gateways.fuse.handover.successor import take_over
 from holdfast_gateways.fuse.memory import Budget, evict_inodes
 from holdfast_gateways.fuse.mounted import MountedVolume
-from holdfast_gateways.fuse.presence import Presence
 from holdfast_gateways.fuse.requests import READERS
 from holdfast_gateways.runtime.metrics import GatewayMetrics
+from holdfast_gateways.runtime.presence import Presence
 from holdfast_kvstore.runtime.files import raise_descriptor_limit
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_native import FuseSession

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import pairwise
 from typing import NamedTuple
 
 from mcp.server.mcpserver.exceptions import ToolError
@@ -27,8 +28,10 @@ from holdfast_kvstore.objects.limits import CHECKPOINT_PREFIX, CHECKPOINTS_MAX
 
 _PREFIX = f"{CHECKPOINT_PREFIX}mcp-"
 """Sets them apart from a user's snapshots such as `checkpoint-1000`, which are never dropped."""
-_NAME = re.compile(rf"{_PREFIX}(\d+)(?:\.before-undo-to-(\d+)|-[\w-]+)?")
+_NAME = re.compile(rf"{_PREFIX}(\d+)(?:\.before-undo-to-(\d+)|\.merged|-[\w-]+)?")
 _LABEL_CHARACTERS_MAX = 36
+_MERGED = ".merged"
+_NUMBER_ATTEMPTS = 8
 
 
 class Checkpoint(NamedTuple):
@@ -39,17 +42,15 @@ class Checkpoint(NamedTuple):
     position: int
     undone_to: int
     """The checkpoint that an undo returned to after it took this one, or 0."""
-    is_of_clone: bool
-    """Whether it shows that the volume is a clone, which a key for only the clone is not told."""
 
 
 class Checkpoints:
     """Takes checkpoints, and tells this server's changes from those of other writers."""
 
-    def __init__(self, cluster: Cluster, volume: Volume, has_origin: bool) -> None:
+    def __init__(self, cluster: Cluster, volume: Volume) -> None:
         self._cluster = cluster
         self._volume = volume
-        self._has_origin = has_origin
+        self._is_clone = volume.info().is_clone
         self.changes = 0
         """The entries that this server has added to the change log. Each call adds one."""
         self._changes_at: dict[str, int] = {}
@@ -61,8 +62,15 @@ class Checkpoints:
     def checkpoint(self, label: str = "") -> str:
         """Save the state of all files, at once and without copying them, so that undo can return
         to it and diff can compare with it. Do this before a risky step. `label` is a few words."""
-        words = "-".join(re.findall(r"[A-Za-z0-9_]+", label))[:_LABEL_CHARACTERS_MAX]
-        return f"Saved {self._take(words and f'-{words}').name}."
+        return f"Saved {self._take(_suffix(label)).name}."
+
+    def note_merge(self) -> None:
+        """Takes the checkpoint at which `undo` stops. Behind it, the next merge would take merged
+        work out of the origin again."""
+        try:
+            self._take(_MERGED)
+        except HoldfastError as error:
+            self.warning = f"\n[Do not undo past this merge: no checkpoint was taken ({error}).]"
 
     def undo(self, checkpoint: str = "") -> str:
         """Return all files to the last checkpoint, or to the named `checkpoint`. Call it again to
@@ -81,7 +89,10 @@ class Checkpoints:
         self.changes += 1
         text = f"Returned to {target.name}. To take that back, undo to {saved.name}."
         if foreign:
-            text += f" That also keeps {foreign} undone change(s) of other sessions or of a pull."
+            text += (
+                f" This has also undone {foreign} change(s) of other sessions or of a pull, which "
+                "now exist only in that checkpoint."
+            )
         return text
 
     @contextmanager
@@ -92,14 +103,13 @@ class Checkpoints:
         self.changes += 1
 
     def prepare(self) -> None:
-        """Takes a checkpoint before this server's first change, unless undo has one to go to."""
+        """Takes a checkpoint before this server's first change, unless the state has one."""
         if self._is_prepared:
             return
         try:
             known = self.all()
-            if not known or not (self._is_clone(known[-1]) or known[-1].name in self._changes_at):
-                with suppress(AlreadyExists):  # Another server has just taken it.
-                    self._take("-start")
+            if not known or known[-1].position != self._volume.info().position:
+                self._take("-start")
             self._changes_at = {it.name: self.changes for it in known} | self._changes_at
         except (PermissionDenied, QuotaExceeded, FailedPrecondition) as error:
             self.warning = f"\n[Changes cannot be undone, as no checkpoint was taken: {error}]"
@@ -108,7 +118,7 @@ class Checkpoints:
     def all(self) -> list[Checkpoint]:
         """Returns the checkpoints, oldest first."""
         return sorted(
-            Checkpoint(int(name[1]), name[0], it.position, int(name[2] or 0), it.is_checkpoint)
+            Checkpoint(int(name[1]), name[0], it.position, int(name[2] or 0))
             for it in self._volume.snapshots()
             if (name := _NAME.fullmatch(it.name.partition("@")[2]))
         )
@@ -117,7 +127,7 @@ class Checkpoints:
         """Returns the newest checkpoint that has this name or label."""
         known = self.all()
         for each in reversed(known):
-            if each.name in (name, f"{_PREFIX}{each.number}-{name.replace(' ', '-')}"):
+            if each.name in (name, f"{_PREFIX}{each.number}{_suffix(name)}"):
                 return each
         names = ", ".join(each.name for each in known) or "none"
         raise ToolError(f"there is no such checkpoint: name one of those that exist ({names})")
@@ -135,16 +145,18 @@ class Checkpoints:
             wanted = 0 if each.number == wanted else each.undone_to
             if not wanted and any(self.opened(each).diff(self._volume)):
                 return each
+            if not wanted and each.name.endswith(_MERGED):
+                raise ToolError(
+                    "there is nothing to undo since the last merge: name an earlier checkpoint "
+                    "only if the next merge should take that work out of the origin again"
+                )
         raise ToolError("there is nothing to undo: no earlier checkpoint differs from the files")
-
-    def _is_clone(self, checkpoint: Checkpoint) -> bool:
-        return self._has_origin or checkpoint.is_of_clone
 
     def _count_foreign(self, target: Checkpoint, position: int) -> int:
         """Returns the number of others' changes since `target`. Only a clone may have any."""
         own = self.changes - self._changes_at.get(target.name, self.changes)
         foreign = position - target.position - own
-        if foreign and not self._is_clone(target):
+        if foreign and not self._is_clone:
             raise ToolError(
                 f"another writer or session has changed the volume since {target.name}, and an "
                 "undo would discard that work: use diff, and revert your own changes with edit"
@@ -152,18 +164,35 @@ class Checkpoints:
         return foreign
 
     def _take(self, suffix: str, kept: Checkpoint | None = None) -> Checkpoint:
-        known = self.all()
-        if (
-            sum(f"@{CHECKPOINT_PREFIX}" in it.name for it in self._volume.snapshots())
-            >= CHECKPOINTS_MAX
-        ):
-            for each in (it for it in known[1:] if it != kept):
-                with suppress(PermissionDenied, NotFound):
-                    self._volume.delete_snapshot(each.name)
-                    self._changes_at.pop(each.name, None)
-                    break
-        number = known[-1].number + 1 if known else 1
-        name = f"{_PREFIX}{number}{suffix}"
-        info = self._volume.snapshot(name).info()
-        self._changes_at[name] = self.changes
-        return Checkpoint(number, name, info.position, 0, info.is_checkpoint)
+        for _ in range(_NUMBER_ATTEMPTS):
+            known = self.all()
+            self._make_room(known, kept)
+            number = known[-1].number + 1 if known else 1
+            with suppress(AlreadyExists):  # Another server has just taken this number.
+                info = self._volume.snapshot(name := f"{_PREFIX}{number}{suffix}").info()
+                self._changes_at[name] = self.changes
+                return Checkpoint(number, name, info.position, 0)
+        raise ToolError("other servers keep taking checkpoints of this volume: try again")
+
+    def _make_room(self, known: list[Checkpoint], kept: Checkpoint | None) -> None:
+        """At the limit, drops a checkpoint that only repeats another, or else the second oldest."""
+        names = (it.name for it in self._volume.snapshots())
+        if sum(f"@{CHECKPOINT_PREFIX}" in it for it in names) < CHECKPOINTS_MAX:
+            return
+        repeats = [
+            each
+            for last, each in pairwise(known)
+            if last.undone_to and each.undone_to
+            # Only undos lie between them, each of which takes one number and one position.
+            if each.position - last.position == each.number - last.number
+        ]
+        for each in (it for it in (*repeats, *known[1:]) if it != kept):
+            with suppress(PermissionDenied, NotFound):
+                self._volume.delete_snapshot(each.name)
+                self._changes_at.pop(each.name, None)
+                return
+
+
+def _suffix(label: str) -> str:
+    words = "-".join(re.findall(r"[A-Za-z0-9_]+", label))[:_LABEL_CHARACTERS_MAX]
+    return words and f"-{words}"

@@ -14,7 +14,14 @@ from holdfast import Entry, FileRef, FileWrite, Volume
 from holdfast.errors import ConditionFailed
 from holdfast_gateways.mcp.checkpoints import Checkpoints
 from holdfast_gateways.mcp.pages import PAGE_BYTES_MAX, PAGE_LINES_MAX, Limit, clipped
-from holdfast_gateways.mcp.tree import TEXT_BYTES_MAX, existing, normalized, shown_text, text_file
+from holdfast_gateways.mcp.tree import (
+    TEXT_BYTES_MAX,
+    existing,
+    normalized,
+    refuse_link,
+    shown_text,
+    text_file,
+)
 from holdfast_kvstore.runtime.lru import LruCache
 
 _Position = Annotated[int, Field(ge=0)]
@@ -91,7 +98,7 @@ class FileTools:
         if not old_string or old_string == new_string:
             raise ToolError("old_string must not be empty, and must differ from new_string")
         path = normalized(path)
-        _refuse_link(existing(self._volume, path))
+        refuse_link(existing(self._volume, path))
         for _ in range(_EDIT_ATTEMPTS):
             entry, data = text_file(self._volume, path)
             edited, count, line = _edited(data, old_string, new_string, replace_all)
@@ -139,14 +146,14 @@ class FileTools:
             raise ToolError(f"{path or '/'!r} names a directory: give the whole path within it")
         for parent in above:
             if isinstance(parent, Entry) and not parent.is_dir:
-                _refuse_link(parent)
+                refuse_link(parent)
                 raise ToolError(f"{parent.path!r} is a file, not a directory: choose another path")
         return entry if isinstance(entry, Entry) else None
 
     def _update(self, entry: Entry, data: bytes) -> str:
         """Replaces the content of this version, and returns the new ETag. The file keeps its inode,
         by which a merge follows a move."""
-        _refuse_link(entry)
+        refuse_link(entry)
         with self._volume.posix.update(
             FileRef(entry.path),
             [FileWrite(0, data)] if data else [],
@@ -157,14 +164,6 @@ class FileTools:
         ) as file:
             # If another update has followed, the ETag is that of content that the agent lacks.
             return file.info.etag if file.info.previous_etag else ""
-
-
-def _refuse_link(entry: Entry) -> None:
-    if entry.kind == "symlink":
-        raise ToolError(
-            f"{entry.path!r} is a symbolic link to {entry.target!r}: use the path that it leads "
-            "to, or delete the link first"
-        )
 
 
 def _edited(data: bytes, old: str, new: str, replace_all: bool) -> tuple[bytes, int, int]:

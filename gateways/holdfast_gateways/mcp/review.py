@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import groupby
 from typing import Literal
 
@@ -27,6 +28,8 @@ class ReviewTools:
         self._sees_base = sees_base
         self._report: list[Row] = []
         """The report of the last merge or pull, which a second call could not produce again."""
+        self._seen_origin: str | None = None
+        """The state in which the agent last saw the origin's changes."""
 
     def diff(
         self,
@@ -37,15 +40,16 @@ class ReviewTools:
         limit: Limit = PAGE_LINES_MAX,
         cursor: Cursor = "",
     ) -> str:
-        """Show what has changed, as git does: all work that is not merged, or the changes `since`
-        a named checkpoint. `paths` selects files and directories. With `patch` false, it only names
-        the changed paths. `incoming` shows instead what the origin of a clone has changed. Caches
-        are left out."""
+        """Show what has changed, as git does: the changes `since` a named checkpoint, or else all
+        that this key can compare, as the first line says. `paths` selects files and directories.
+        With `patch` false, it only names the changed paths. `incoming` shows instead what the
+        origin of a clone has changed. Caches are left out."""
         if incoming:
             if since or not self._sees_base:
                 raise ToolError("incoming needs a key that may read a clone's origin, and no since")
             found = self._volume.diff(paths=_selected(paths), incoming=True)
             head = "[Changes of the origin that this clone lacks.]"
+            self._seen_origin = self._seen_origin if cursor else found.state
         elif self._sees_base and not since:
             found = self._volume.diff(paths=_selected(paths))
             head = f'[Changes that are not merged. For merge, reviewed="{found.state}".]'
@@ -54,13 +58,14 @@ class ReviewTools:
             if not known and self._checkpoints.changes:
                 raise ToolError("the key could take no checkpoint to compare with: read the files")
             if not known:
-                return "[No changes: there is no checkpoint yet, as this server changed nothing.]"
+                return "[No changes by these tools. The key cannot see earlier changes.]"
             earlier = self._checkpoints.opened(known[0])
             found = earlier.diff(self._volume, paths=_selected(paths), exclude=CACHES)
             head = f"[Changes since {known[0].name}.]"
         rows = _rows(found, patch, start_of(cursor)[0])
         # Only the first page names the state, because a later one may hold unseen changes.
-        return f"{head}\n" * (not cursor) + page(rows, cursor, limit, "[No changes.]")
+        empty = "[No changes at these paths, which are not patterns.]" if paths else "[No changes.]"
+        return f"{head}\n" * (not cursor) + page(rows, cursor, limit, empty)
 
     def merge(
         self,
@@ -76,7 +81,7 @@ class ReviewTools:
         reports. `reviewed` comes from a diff of the same `paths`, and makes the merge fail if
         anything has changed since. `exclude` has patterns as in .gitignore. With `cursor`, the call
         only shows more of the last report."""
-        return self._reported(
+        text = self._reported(
             lambda: self._volume.merge(
                 paths=_selected(paths),
                 exclude=exclude or None,
@@ -87,6 +92,9 @@ class ReviewTools:
             f"{'Would make' if dry_run else 'Made'} {{}} change(s) to the origin.",
             cursor,
         )
+        if not (dry_run or cursor):
+            self._checkpoints.note_merge()
+        return text
 
     def pull(
         self,
@@ -112,12 +120,16 @@ class ReviewTools:
     def resolve(self, paths: list[str], cursor: Cursor = "") -> str:
         """Mark this clone's version of conflicting `paths` as the resolution, so that the next
         merge replaces the origin's version. First edit them to hold the work of both sides. Other
-        changes of the origin below `paths` are pulled. `cursor` is as for pull."""
+        changes of the origin below `paths` are pulled. It fails if the origin has changed them
+        since your last diff with `incoming`. `cursor` is as for pull."""
         if not (selected := _selected(paths)):
             raise ToolError("name the files or directories whose conflicts you have resolved")
+        if self._seen_origin is None:
+            raise ToolError("first see what the origin has changed, with diff(incoming=true)")
         self._checkpoints.prepare()
+        resolve = partial(self._volume.resolve, selected, reviewed=self._seen_origin)
         summary = "Resolved, with {} change(s) to this clone."
-        return self._reported(lambda: self._volume.resolve(selected), summary, cursor)
+        return self._reported(resolve, summary, cursor)
 
     def _reported(self, run: Callable[[], MergeReport], summary: str, cursor: str) -> str:
         if cursor:

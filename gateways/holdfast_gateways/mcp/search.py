@@ -15,14 +15,20 @@ from holdfast import Entry, Volume
 from holdfast.errors import HoldfastError
 from holdfast_gateways.mcp.pages import Cursor, Limit, Row, page, start_of
 from holdfast_gateways.mcp.text_cache import BINARY, TextCache
-from holdfast_gateways.mcp.tree import TEXT_BYTES_MAX, file_or_prefix, listable, normalized
+from holdfast_gateways.mcp.tree import (
+    TEXT_BYTES_MAX,
+    file_or_prefix,
+    listable,
+    normalized,
+    refuse_link,
+)
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.objects.units import CACHES
 
 _BATCH_FILES = 256
 _EXCERPT_BYTES = 400
 _GLOBS_MAX = 256
-_BRACES = re.compile(r"\{([^{},]*,[^{}]*)\}")
+_BRACES = re.compile(r"(?<!\\)\{([^{}]*)\}")
 _LAST_CHARACTER = "\U0010ffff"
 
 
@@ -65,7 +71,11 @@ class SearchTools:
         skipped = _Skipped()
         walk = self._walk(path, pattern, cursor, skipped)
         rows = (Row(it.path, 0, it.path if is_wanted else None) for it, is_wanted in walk)
-        return page(rows, cursor, limit, "[No file matches.]") + str(skipped)
+        is_limited = "" not in self._volume.permitted_prefixes("list")
+        empty = f"[No file matches{' among those that the key may list' * is_limited}.]"
+        if "[" in pattern:
+            empty += "\n[To match a square bracket, put a backslash before it.]"
+        return page(rows, cursor, limit, empty) + str(skipped)
 
     def grep(
         self,
@@ -118,6 +128,7 @@ class SearchTools:
         """Yields the entries from the cursor on, and whether each is a file that `glob` selects."""
         prefix, start = file_or_prefix(self._volume, normalized(path)), start_of(cursor)[0]
         if isinstance(prefix, Entry):
+            refuse_link(prefix)
             yield prefix, True
             return
         glob = "/" * glob.startswith(("/", "./")) + (normalized(glob) or "**")

@@ -65,10 +65,12 @@ class VolumeServer(MCPServer[None]):
         )
         self._turn = Lock()
         self._parameters: dict[str, list[str]] = {}
-        self._checkpoints = checkpoints = Checkpoints(cluster, volume, origin is not None)
+        self._checkpoints = checkpoints = Checkpoints(cluster, volume)
         files, review = FileTools(volume, checkpoints), ReviewTools(volume, checkpoints, sees_base)
         search = SearchTools(volume, TextCache(volume, cache_bytes))
-        self._offer(search.list, files.read, search.glob, search.grep, review.diff, reads=True)
+        self._offer(search.list, files.read, search.glob, search.grep, reads=True)
+        if sees_base or "" in volume.permitted_prefixes("list"):
+            self._offer(review.diff, reads=True)
         if volume.is_snapshot:
             return
         if volume.permitted_prefixes("create"):

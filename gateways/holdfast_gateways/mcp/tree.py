@@ -8,7 +8,7 @@ from mcp.server.mcpserver.exceptions import ToolError
 
 from holdfast import Entry, Volume
 from holdfast.errors import NotFound
-from holdfast_kvstore.objects.names import encode_prefix
+from holdfast_kvstore.objects.names import directories_above, encode_prefix
 
 TEXT_BYTES_MAX = 16 << 20
 """The largest file that is read, edited or searched."""
@@ -17,8 +17,8 @@ TEXT_BYTES_MAX = 16 << 20
 def normalized(path: str) -> str:
     """Returns a path from the volume's root. A final "/" stays, and means a directory."""
     names = [name for name in path.split("/") if name not in ("", ".")]
-    if ".." in names:
-        raise ToolError("a path cannot contain '..': write it from the root of the volume")
+    if ".." in names or "://" in path:
+        raise ToolError("a path cannot contain '..' or '://': write it from the root of the volume")
     encode_prefix(joined := "/".join(names))
     return joined + "/" * (bool(names) and path.endswith("/"))
 
@@ -28,7 +28,20 @@ def existing(volume: Volume, path: str) -> Entry:
     try:
         return volume.stat(path)
     except NotFound as error:
+        parents = [it.decode()[:-1] for it in directories_above(path.encode())]
+        for parent in volume.batch.stat(parents, return_exceptions=True):
+            if isinstance(parent, Entry):
+                refuse_link(parent)
         raise ToolError(f"{error.message}: find the path with list or glob") from None
+
+
+def refuse_link(entry: Entry) -> None:
+    """Raises an error that names the target, if the entry is a symbolic link."""
+    if entry.kind == "symlink":
+        raise ToolError(
+            f"{entry.path!r} is a symbolic link to {entry.target!r}: use the path that it leads "
+            "to, or delete the link first"
+        )
 
 
 def file_or_prefix(volume: Volume, path: str) -> Entry | str:

@@ -187,3 +187,16 @@ def test_the_commands(run, client, volume, volume_name):
     assert "even unmerged" in updated.stdout
     assert "expires\tnever" in run("volume", "update", name, "--expires-in", "0").stdout
     run("volume", "update", volume.name, "--expires-in", "1h", expect=ExitCode.FAILED)
+
+
+def test_what_an_ignore_file_names_or_includes_is_unmerged_work(volume):
+    clone = volume.clone(f"{volume.name}-clone")
+    clone.put(".holdfastignore", b"*.ckpt\n!.coverage")
+    for path in ("model.ckpt", ".coverage"):
+        clone.merge()
+        assert not clone.info().has_unmerged_work
+        clone.put(path, b"")
+        if path == "model.ckpt":
+            clone.merge()
+        assert clone.info().has_unmerged_work
+        clone.delete(path)

@@ -15,7 +15,9 @@ def test_a_clone_expires_only_after_its_unmount(daemons, tmp_path):
     with holdfast.LocalCluster(layout) as local, local.connect(timeouts=PATIENT) as cluster:
         origin = cluster.volume("project", create=True)
         clone = origin.clone("task")
-        mount = Mount(local, "task", tmp_path / "task")
+        mount = Mount(
+            local, "task", tmp_path / "task", key=cluster.keys.create(volumes=["task"]).token
+        )
         with mount:
             info = clone.update(expires_in=0.001, expire_unmerged=True)
             for _ in range(3):  # Each marker shows that the leader has passed over all volumes.

@@ -3,6 +3,7 @@
 import re
 
 from holdfast import Volume
+from holdfast_gateways.mcp import checkpoints
 from holdfast_kvstore.objects.limits import CHECKPOINTS_MAX
 from tests.support.volumes.limited_keys import limited  # noqa: F401
 
@@ -82,7 +83,7 @@ def test_undo_in_a_clone_names_the_work_of_others(attach, clone, monkeypatch):
     put(agent, "two")
     clone.put("theirs", b"work")
     text = agent.undo()
-    assert "1 undone change(s) of other sessions" in text and not clone.exists("theirs")
+    assert "undone 1 change(s) of other sessions" in text and not clone.exists("theirs")
     rollback = Volume.rollback
     saved = re.search(r"undo to (\S+)\.", text)[1]
     with monkeypatch.context() as patch:
@@ -92,6 +93,35 @@ def test_undo_in_a_clone_names_the_work_of_others(attach, clone, monkeypatch):
         assert "has changed" in agent.refused("undo", checkpoint=saved) and clone.exists("late")
     agent.undo(checkpoint=saved)
     assert clone.get("theirs") == b"work"
+
+
+def test_undo_stops_at_a_merge(attach, volume, clone):
+    agent = attach(clone.name)
+    put(agent, "merged")
+    agent.merge()
+    put(agent, "later")
+    assert undone(agent, clone) == "merged"
+    assert "since the last merge" in agent.refused("undo")
+    agent.merge()
+    assert volume.get("a.txt") == b"merged"
+
+
+def test_the_first_undo_of_a_session_keeps_what_came_before_it(attach, clone):
+    put(attach(clone.name), "earlier")
+    clone.put("theirs", b"")
+    agent = attach(clone.name)
+    put(agent, "later")
+    assert undone(agent, clone) == "earlier" and clone.exists("theirs")
+
+
+def test_repeated_undo_does_not_use_up_the_history(attach, clone, monkeypatch):
+    monkeypatch.setattr(checkpoints, "CHECKPOINTS_MAX", 10)
+    agent = attach(clone.name)
+    for number in range(9):
+        put(agent, str(number))
+        agent.checkpoint(label=f"v1.{number}")
+    assert [undone(agent, clone) for _ in range(6)] == list("765432")
+    assert undone(agent, clone, checkpoint="v1.8") == "8"
 
 
 def test_a_key_that_cannot_take_checkpoints_still_writes(attach, volume, limited):  # noqa: F811

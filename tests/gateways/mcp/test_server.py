@@ -70,6 +70,9 @@ def test_a_conflict_is_resolved_and_merged(attach, volume, clone):
     assert agent.read(path="b.txt") == "1\tnew"
     stale = re.search('reviewed="(.*)"', agent.diff())[1]
     agent.edit(path="a.txt", old_string="mine", new_string="mine and theirs")
+    volume.set_attributes("a.txt", mode=0o600)
+    assert "since the review" in agent.refused("resolve", paths=["a.txt"])
+    agent.diff(incoming=True)
     agent.resolve(paths=["/a.txt"])
     assert "read or diff" in agent.refused("merge", reviewed=stale)
     assert "dry_run" in agent.refused("merge", dryrun=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from importlib.util import find_spec
 from typing import Annotated
 
@@ -30,6 +31,8 @@ def mcp(
     if find_spec("mcp") is None:
         raise ConfigInvalid("the MCP server needs an extra: pip install '.[mcp]' in a checkout")
     from holdfast_gateways.mcp.server import VolumeServer
+    from holdfast_gateways.runtime.presence import Presence
 
     with connection_of(context).cluster(protocol="mcp") as cluster:
-        VolumeServer(cluster, volume, cache_mib << 20).run()
+        with closing(Presence(cluster.volume(volume))):
+            VolumeServer(cluster, volume, cache_mib << 20).run()

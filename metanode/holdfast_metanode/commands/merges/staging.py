@@ -159,9 +159,9 @@ def _advance_base(step: Step, layer: int, target_state_before: int) -> None:
             merged = clone.position + clone.hidden_changes
     else:
         base.origin_position = step.origin.position
-        if step.selection.is_everything and not step.options.leaves_work:
-            merged = progress.source_state
-            step.outcome.source_state = f"{clone.id:x}-{merged:x}"
+        merged = progress.source_state if step.is_whole else None
+        if step.selection.is_everything:
+            step.outcome.source_state = f"{clone.id:x}-{progress.source_state:x}"
     clone.ClearField("merged_state")
     if merged is not None:
         clone.merged_state = merged

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from itertools import islice
 
-from holdfast_kvstore.objects.units import CACHES
+from holdfast_kvstore.objects.units import CACHES, IGNORE_FILE
 from holdfast_metanode.state.namespace import bases, catalog
 from holdfast_metanode.state.namespace.change_log import changed_at_ms
 from holdfast_metanode.state.namespace.diff import Diff
+from holdfast_metanode.state.namespace.layers import tree_of
 from holdfast_metanode.state.namespace.rows import LOCK_SESSION, rows_prefix
 from holdfast_metanode.state.namespace.selection import Selection
 from holdfast_metanode.state.namespace.uploads import Uploads
@@ -41,7 +42,9 @@ def find_unmerged_work(reader: Reader, clone: ns.VolumeRecord) -> tuple[bool, in
     state = clone.position + clone.hidden_changes
     if clone.HasField("merged_state") and (clone.merged_state, clone.base_layer) == (state, base):
         return False, _WORK_OF_RECORDS
-    selection = Selection([b""]).without_caches(CACHES)
+    # Only a client reads the ignore file, which may declare a cache to be work.
+    has_patterns = tree_of(reader, clone.layer, clone).exact(IGNORE_FILE.encode()) is not None
+    selection = Selection([b""]).without_caches(() if has_patterns else CACHES)
     diff = Diff(reader, clone, (base, clone.layer), selection, finds_renames=False)
     differs = any(found or diff.work > _COMPARED_ROWS_MAX for _, found in diff.walk())
     return differs, _WORK_OF_RECORDS + diff.work
