@@ -210,6 +210,7 @@ class Volumes(RuleBasedStateMachine):
             self.cluster.delete_volume(name)
         for volume in volumes:
             volume.batch.delete([entry.path for entry in volume.list()], recursive=True)
+        self.cluster.collect_all()  # A base, like a snapshot, keeps a tree that is not swept yet.
         for volume in volumes:
             if volume.info().origin:  # While its origin exists, its base keeps data until a merge.
                 with suppress(holdfast.NotFound):
