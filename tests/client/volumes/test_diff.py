@@ -116,7 +116,10 @@ def test_a_base_does_not_keep_a_file_that_is_too_large_for_a_merge_by_lines(in_p
 def test_a_base_keeps_no_data_once_the_origin_is_deleted(in_process, origin):
     origin.put("text", b"line\n" * 300)
     clone = origin.clone("clone")
-    clone.delete("text")
+    second = clone.clone("second")
+    for volume in (clone, second):
+        volume.delete("text")
+    second.merge()
     in_process.delete_volume("origin", force=True)
     in_process.collect_all()
     assert not in_process.chunks and [it.path for it in clone.diff()] == ["text"]

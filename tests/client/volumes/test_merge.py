@@ -343,12 +343,3 @@ def test_one_more_than_the_limit_of_changes_is_refused(origin, clone, monkeypatc
     origin.put("writable", b"")
     clone.delete("many/0")
     assert clone.merge().changes == 20
-
-
-@pytest.mark.full
-@pytest.mark.timeout(1200)
-def test_a_directory_of_100_000_files_is_merged_and_then_deleted(origin, clone):
-    clone.batch.put({f"many/{number}": b"" for number in range(100_000)})
-    assert clone.merge().changes == 100_000 == sum(1 for _ in origin.list("many/"))
-    clone.delete("many", recursive=True)
-    assert clone.merge().changes == 100_000 and not origin.exists("many")

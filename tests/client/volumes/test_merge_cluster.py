@@ -43,6 +43,17 @@ def test_of_twenty_clones_that_merge_at_once_those_without_conflicts_succeed(vol
     assert volume.check().ok
 
 
+@pytest.mark.full
+@pytest.mark.heavy
+@pytest.mark.timeout(1200)
+def test_a_directory_of_100_000_files_is_merged_and_then_deleted(volume):
+    clone = volume.clone(f"{volume.name}-clone")
+    clone.batch.put({f"many/{number}": b"" for number in range(100_000)})
+    assert clone.merge().changes == 100_000 == sum(1 for _ in volume.list("many/"))
+    clone.delete("many", recursive=True)
+    assert clone.merge().changes == 100_000 and not volume.exists("many")
+
+
 def test_a_key_compares_and_merges_only_its_prefixes(volume, limited):  # noqa: F811
     volume.batch.put({"hidden/old": b"old", "in/old": b"old"})
     clone = volume.clone(f"{volume.name}-clone")

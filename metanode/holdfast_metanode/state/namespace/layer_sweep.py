@@ -96,7 +96,7 @@ def _merge(
         _remove(writer, layer, record)
         writer.delete(child_key(layer, child))
         record.references, record.bases = upper.references, upper.bases
-        record.base_origins[:] = upper.base_origins
+        record.base_origins.extend(upper.base_origins)
         record.is_continued = upper.is_continued and upper.index == record.index
         put_layer(writer, child, record)
     return len(rows) * weight + 1
@@ -126,8 +126,9 @@ def is_hidden(reader: Reader, layer: int, key: bytes) -> tuple[bool, int]:
     def is_used(record: records.LayerRecord) -> bool:
         if record.references or not (record.bases and keeps_bases):
             return bool(record.references)
-        origins = record.base_origins  # A clone whose origin is gone never merges again.
-        return not origins or any(volume_of_id(reader, it) is not None for it in origins)
+        # A clone whose origin is gone never merges again.
+        orphans = (it.bases for it in record.base_origins if volume_of_id(reader, it.id) is None)
+        return record.bases > sum(orphans)
 
     if is_used(get_layer(reader, layer)):
         return False, 1

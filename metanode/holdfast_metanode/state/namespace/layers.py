@@ -148,8 +148,13 @@ def add_base(writer: Writer, layer: int, change: int, origin_id: int) -> None:
     """Adds `change` to the number of clones whose base a layer is."""
     record = get_layer(writer, layer)
     record.bases += change
-    if change > 0 and origin_id not in record.base_origins and rules_in(writer).settles_merges:
-        record.base_origins[:] = [*record.base_origins, origin_id][-_BASE_ORIGINS_MAX:]
+    origins = record.base_origins
+    if known := next((it for it in origins if it.id == origin_id), None):
+        known.bases += change
+        if not known.bases:
+            origins.remove(known)
+    elif change > 0 and len(origins) < _BASE_ORIGINS_MAX and rules_in(writer).settles_merges:
+        origins.add(id=origin_id, bases=change)
     put_layer(writer, layer, record)
     if not (record.bases or record.references):
         writer.put(tables.u64_key(tables.LAYER_QUEUE, layer), b"")
