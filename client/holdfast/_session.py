@@ -29,6 +29,7 @@ from holdfast._rdma import RdmaDriver, Verbs, find_verbs
 from holdfast._rdma.port_chooser import GpuChoice, PortChooser, gpu_addresses
 from holdfast.errors import (
     Closed,
+    FailedPrecondition,
     ForkedError,
     HoldfastError,
     InvalidArgument,
@@ -43,7 +44,7 @@ from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.tickets import is_restricted
-from holdfast_kvstore.upgrade import check_cluster_level
+from holdfast_kvstore.upgrade import LEVEL_OF_CLONE_CALLS, check_cluster_level, has_clone_calls
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.namespace_pb2 import AccessKeyRequest
 
@@ -98,6 +99,7 @@ class Session:
         self._bindings: dict[int, SpaceBinding] = {}
         self._map_places = 0
         self.last_map = pb.MapReply()
+        self._level = 0
         """The last map that was installed, as the base of deltas."""
         self._closed = False
         self._failure: HoldfastError | None = None
@@ -291,8 +293,19 @@ class Session:
         value = decode_map(reply.map)
         check_cluster_level(value.level)
         install_map(self.native, value)
-        self.last_map = reply
+        self.last_map, self._level = reply, value.level
         self._map_places = int((value.owners != HOLE).sum(axis=1).max())
+
+    def require_clone_calls(self, what: str) -> None:
+        """Raises FailedPrecondition while a metadata node may ignore a part of the request. It
+        would take a pull for a merge."""
+        if not has_clone_calls(self._level):
+            self.install_map(self.metadata.call(GET_MAP, pb.MapRequest(), self._metadata_s))
+        if not has_clone_calls(self._level):
+            raise FailedPrecondition(
+                f"{what} needs feature level {LEVEL_OF_CLONE_CALLS}: upgrade all metadata nodes, "
+                "and run `holdfast member raise-level`"
+            )
 
     def observe(self, reasons: Mapping[str, int]) -> None:
         """Refreshes the map or the tickets if a call's failure reasons suggest they are stale."""

@@ -5,6 +5,8 @@ from holdfast_kvstore.version import VERSION
 
 LEVEL_MIN = 10
 """The feature level of 0.4.0. A cluster below it is migrated before it serves."""
+LEVEL_OF_CLONE_CALLS = 11
+"""A metadata node of 0.4.0 ignores the fields that clients send from this level on."""
 UPGRADE_STEPS = (
     "stop all nodes and clients, upgrade them, and start them (see docs/operations/upgrading.md)"
 )
@@ -24,3 +26,8 @@ def check_cluster_level(level: int) -> None:
             f"the cluster is at feature level {level}, and Holdfast {VERSION} needs {LEVEL_MIN}: "
             f"with 0.4.0, run `holdfast member raise-level`; otherwise {UPGRADE_STEPS}"
         )
+
+
+def has_clone_calls(level: int) -> bool:
+    """Returns whether every metadata node knows pulls, exclusions, expiries and their like."""
+    return level >= LEVEL_OF_CLONE_CALLS

@@ -139,3 +139,27 @@ def test_volumes_snapshots_and_clones_can_be_mounted_at_once(tmp_path, commit):
                 file.write(b"new")
             (root / "e").rename(root / "d")
             assert files_of(cluster.volume("copy")) == FILES | {"d/10": b"new"}
+
+
+@pytest.mark.full
+def test_at_level_10_clones_merge_and_what_0_4_0_would_misread_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr(holdfast.LocalCluster, "_raise_level", lambda _: None)
+    form = next(iter(stored.FORMS))
+    folder = unpack(tmp_path, "5eaaf4c0", form)
+    with holdfast.LocalCluster(stored.layout(form), folder) as local:
+        with local.connect(timeouts=PATIENT) as cluster:
+            origin = cluster.volume("of-the-upgrade", create=True)
+            clone = origin.clone("clone-of-the-upgrade")
+            clone.put("ours", b"")
+            origin.put("theirs", b"")
+            for call in (
+                clone.pull,
+                lambda: clone.merge(exclude=["ours"]),
+                lambda: clone.merge(delete=True),
+                lambda: clone.update(expires_in=60),
+            ):
+                with pytest.raises(holdfast.FailedPrecondition, match="needs feature level 11"):
+                    call()
+            assert clone.merge(reviewed=clone.diff().state).changes == 1
+            local.admin.raise_level(LEVEL_MAX)
+            assert clone.pull().changes == 1

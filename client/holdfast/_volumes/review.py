@@ -130,6 +130,8 @@ class Review(Listings):
                 "a merge can delete only a clone that it merges in full: leave out the paths and "
                 "the snapshot, and use a key for the whole clone"
             )
+        if delete:
+            self._namespace.session.require_clone_calls("a merge that deletes its clone")
         if reviewed is not None:
             state = State.parse(reviewed)
             if state.patterns != ignores.digest:
@@ -210,6 +212,8 @@ class Review(Listings):
         query = ns.ReadOperation(kind=ns.ReadOperation.DIFF, volume=self._id)
         query.paths[:], query.ignores_renames = checked_paths(paths), not renames
         if later is None:
+            if incoming:
+                self._namespace.session.require_clone_calls("a diff of incoming changes")
             ignores = self._ignores(exclude)
             query.caches[:], query.is_incoming = ignores.caches, bool(incoming)
             return query, ignores
@@ -252,8 +256,8 @@ class Review(Listings):
 
     def _delete_merged(self, state: str) -> None:
         request = volume_request(self._record.name)
-        # Below feature level 11 a merge returns no state, and the cluster refuses this condition.
-        request.force, request.if_state = True, state or "unknown"
+        assert state, "a merge of all paths returns the state that it has merged"
+        request.force, request.if_state = True, state
         try:
             self._namespace.change(methods.DELETE_VOLUME, request)
         except HoldfastError as error:

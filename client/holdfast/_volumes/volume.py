@@ -203,8 +203,16 @@ class Volume(Review):
         )
         set_audit_level(request, audit)
         set_redundancy(request, redundancy, force)
-        _set_expiry(request, expires_in, expire_unmerged)
+        self._set_expiry(request, expires_in, expire_unmerged)
         return self._noted(self._change(methods.UPDATE_VOLUME, request))
+
+    def _set_expiry(
+        self, request: ns.VolumeRequest, expires_in: float | None, unmerged: bool
+    ) -> None:
+        if expires_in is not None:
+            request.lifetime_ms = 0 if expires_in == 0 else lifetime_ms("expires_in", expires_in)
+            self._namespace.session.require_clone_calls("an expiry")
+        request.expires_unmerged = unmerged
 
     def _noted(self, record: ns.VolumeRecord) -> VolumeInfo:
         self._record.redundancy = record.redundancy
@@ -242,6 +250,7 @@ class Volume(Review):
         request = self._request(snapshot)
         if if_position is not None:
             check_integer("if_position", if_position, 0, 2**64 - 1)
+            self._namespace.session.require_clone_calls("if_position")
             request.if_position = if_position
         self._change(methods.ROLLBACK_VOLUME, request)
 
@@ -277,8 +286,9 @@ class Volume(Review):
         for setting, added in (("added_bytes", added_bytes), ("added_files", added_files)):
             if added is not None:
                 check_integer(setting, added, 1, 2**63 - 1)
+                self._namespace.session.require_clone_calls(setting)
                 setattr(request, setting, added)
-        _set_expiry(request, expires_in, expire_unmerged)
+        self._set_expiry(request, expires_in, expire_unmerged)
         return Volume(self._namespace, self._namespace.change(methods.CLONE_VOLUME, request))
 
     def check(self, progress: Callable[[int, int], None] | None = None) -> CheckReport:
@@ -327,12 +337,6 @@ class Volume(Review):
 
     def __repr__(self) -> str:
         return f"<Volume {self.name!r}: {self.redundancy}>"
-
-
-def _set_expiry(request: ns.VolumeRequest, expires_in: float | None, unmerged: bool) -> None:
-    if expires_in is not None:
-        request.lifetime_ms = 0 if expires_in == 0 else lifetime_ms("expires_in", expires_in)
-    request.expires_unmerged = unmerged
 
 
 class VolumeAio:

@@ -42,6 +42,7 @@ class InProcess(Namespace):
         session = SimpleNamespace(
             timeouts=holdfast.Timeouts(), metadata=metadata, check_usable=bool, cluster_id=b""
         )
+        session.require_clone_calls = bool
         super().__init__(session)
         self.chunks = {}
         self.rig = rig = MachineRig(store)

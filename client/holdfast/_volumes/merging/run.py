@@ -56,6 +56,8 @@ def run_merge(
 
     The files in `resolved` are not combined, because the user has done that.
     """
+    if request.options.is_pull or ignores.has_patterns:
+        namespace.session.require_clone_calls("a pull, or a merge that excludes paths,")
     request.merge_id = os.urandom(16)
     request.options.caches[:] = ignores.caches
     end_s = monotonic() + _RETRY_S
