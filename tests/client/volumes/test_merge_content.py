@@ -408,6 +408,21 @@ def test_resolving_the_paths_that_are_named_ends_each_kind_of_conflict(origin, r
     assert not clone.merge().conflicts
 
 
+def test_resolving_a_deleted_directory_keeps_a_file_that_the_origin_moved_into_it(origin, clone):
+    clone.delete("dir", recursive=True)
+    origin.rename("app.py", "dir/app.py")
+    assert "app.py" in clone.resolve(list(conflicts_of(clone))).conflicts
+    clone.merge()
+    clone.pull()
+    assert origin.get("app.py") == clone.get("app.py") == LINES and not origin.exists("dir")
+
+
+def test_the_losing_end_of_a_move_is_not_merged_alone(origin, clone):
+    move_onto_taken(origin, clone)
+    with pytest.raises(holdfast.FailedPrecondition, match="name both paths"):
+        clone.merge(paths=["taken"], prefer="origin")
+
+
 def test_a_merge_can_delete_its_clone_but_only_a_whole_one(in_process, origin, clone):
     clone.put("new", LARGE)
     clone.snapshot("kept")

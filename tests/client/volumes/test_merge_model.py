@@ -175,7 +175,7 @@ class Family(RuleBasedStateMachine):
         own, before = tree_of(source), tree_of(target)
         changed = {it for it in changed_paths(base, own) if model.is_selected(it, selected)}
         assert {it.path for it in diff(renames=False)} == changed
-        if selected and self.refuses_paths(run, diff, selected, base, own):
+        if selected and self.refuses_paths(partial(run, prefer=prefer), diff, selected, base, own):
             return
         has_moves = any(
             it.kind == "renamed" for side in (False, True) for it in clone.diff(incoming=side)
@@ -229,9 +229,11 @@ class Family(RuleBasedStateMachine):
                 run()
             return True
         try:
-            run(prefer="origin", dry_run=True)
+            with suppress(holdfast.MergeConflict):
+                run(dry_run=True)
         except holdfast.FailedPrecondition:
-            sources = [it.before.path for it in diff(paths=None) if it.kind == "renamed"]
+            renames = [it for it in diff(paths=None) if it.kind == "renamed"]
+            sources = [path for it in renames for path in (it.before.path, it.path)]
             sources += [it for it in base if base[it] != own.get(it) and base[it] in own.values()]
             assert any(
                 model.is_selected(source, selected) or any(it.startswith(source) for it in selected)

@@ -96,6 +96,8 @@ class Merger:
             progress.cursor, progress.names = position, progress.names + 1
             if diff.left_behind is not None:
                 self._check_left_behind(*diff.left_behind)
+            if diff.brought_in is not None and progress.settles and step.target_wins:
+                self._check_brought_in(*diff.brought_in)
             while diff.skipped and is_first:
                 step.outcome.excluded.append(diff.skipped.pop().decode())
             if change is not None:
@@ -129,6 +131,16 @@ class Merger:
             raise FailedPrecondition(
                 f"{shortened(old.decode())} was renamed to {shortened(new.decode())} in the "
                 f"{step.names['source']}: {advice}"
+            )
+
+    def _check_brought_in(self, old: bytes, new: bytes) -> None:
+        """Raises if the merge selects only `new`, where the target may win. The deletion of `old`
+        would then be left for a later merge, which would take the file's last copy."""
+        step = self._step
+        if step.target.may_list_in_source(old) and not step.selection.skips(old):
+            raise FailedPrecondition(
+                f"{shortened(old.decode())} was renamed to {shortened(new.decode())} in the "
+                f"{step.names['source']}: name both paths"
             )
 
     def _plan(self, change: Difference) -> None:

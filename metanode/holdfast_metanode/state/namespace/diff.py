@@ -78,6 +78,8 @@ class Diff:
         self._names_read = 0
         self.left_behind: tuple[bytes, bytes] | None = None
         """The old and new path of a rename of which only the old path is selected."""
+        self.brought_in: tuple[bytes, bytes] | None = None
+        """Likewise, of a rename of which only the new path is selected."""
         self.skipped: list[bytes] = []
         """The paths that may differ, and that the selection skips."""
 
@@ -185,6 +187,8 @@ class Diff:
             return None
         if old and new and self._selection.reaches(old) and not self._selection.reaches(new):
             self.left_behind = old, new
+        if old and new and self._selection.includes(new) and not self._selection.reaches(old):
+            self.brought_in = old, new
         if not all(path and self._selection.includes(path) for path in (old, new)):
             return None
         # An earlier merge of only the new path may have put a copy of the file there. In that case,
