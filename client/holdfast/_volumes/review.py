@@ -125,7 +125,9 @@ class Review(Listings):
             ConditionFailed: The review is outdated.
         """
         request, ignores = self._merge_request(paths, prefer, dry_run), self._ignores(exclude)
-        if delete and (request.paths or self._record.snapshot or self._is_key_limited()):
+        if delete and (
+            request.paths or self._record.snapshot or "" not in self.permitted_prefixes("list")
+        ):
             raise InvalidArgument(
                 "a merge can delete only a clone that it merges in full: leave out the paths and "
                 "the snapshot, and use a key for the whole clone"
@@ -151,7 +153,8 @@ class Review(Listings):
         dry_run: bool = False,
     ) -> MergeReport:
         """Applies the origin's changes to this clone, all at once. It is `merge` in the other
-        direction, with the same arguments and errors. The clone's own changes stay in its diff."""
+        direction, and its arguments and errors are as there. The clone's own changes stay in its
+        diff."""
         request = self._merge_request(paths, prefer, dry_run)
         request.options.is_pull = True
         return run_merge(self._namespace, request, self._ignores(exclude))[0]
@@ -232,9 +235,6 @@ class Review(Listings):
             with suppress(NotFound, IsADirectory):
                 lines = patterns_in(self.get(IGNORE_FILE, 0, PATTERN_BYTES_MAX + 1))
         return Ignores([*lines, *patterns], has_caches=True)
-
-    def _is_key_limited(self) -> bool:
-        return "" not in self.permitted_prefixes("list")
 
     def _origin(self) -> Review:
         def describe(name: str) -> ns.VolumeRecord:

@@ -22,6 +22,7 @@ _WRITERS_TURN_MS = 500
 """The minimum pause after a long merge, before the next merge. It is longer than a
 blocked writer's retry delay, so that the writer gets a turn."""
 _LONG_MERGE_MS = 250
+"""A shorter merge needs no such pause. Most merges that ask their client take several steps."""
 _TRIMMED_AT_ONCE = 1024
 """Garbage collection trims the rest of the change log."""
 _STAGED_FIELDS = (

@@ -126,7 +126,8 @@ class Step:
         diff = self.diff(self.progress.staged.layer, Selection([directory]), finds_renames=False)
         for count, (_, difference) in enumerate(islice(diff.walk(), _COMPARED_NAMES_MAX), 1):
             if difference is not None or count == _COMPARED_NAMES_MAX:
-                self.batch.other_work += diff.work * self.progress.settles
+                if self.progress.settles:  # Level 10 did not count it, and its logs must replay.
+                    self.batch.other_work += diff.work
                 return True
         self.batch.other_work += diff.work
         return False
