@@ -59,6 +59,12 @@ METRICS = (
     Metric("rows_refused", "counter", "Times that the leader's rows did not fit this state"),
     Metric("log_syncs", "counter", "Syncs of the Raft log"),
     Metric("problem", "gauge", "1 while `status` shows a problem of this check", labels=("check",)),
+    Metric(
+        "ailment",
+        "gauge",
+        "1 for each node, gateway or site that a check finds ailing, up to 100 for each check",
+        labels=("check", "subject", "cause"),
+    ),
     # Requests
     Metric(
         "requests",
@@ -153,6 +159,9 @@ class MemberCollector(Collector):
             "rows_refused": member.host.applier.refused_deltas,
             "log_syncs": member.host.log_syncs,
             "problem": {(check,): it for check, it in member.problems.by_check().items()},
+            "ailment": {
+                (check, it.subject, it.cause): 1 for check, it in member.problems.ailments()
+            },
             "leader_known": role_status.leader is not None,
             "is_leader": role_status.leads,
             "term": role_status.term,

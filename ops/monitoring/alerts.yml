@@ -63,7 +63,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The flash of {{ $labels.instance }} does not answer: stop the node if it stays so"
+          summary: "The flash of {{ $labels.instance }} does not respond, so the node is taken out of service if the data can spare it: check or replace the disk"
       - alert: HoldfastDurableCapacityLow
         expr: holdfast_datanode_flash_durable_used_bytes / (holdfast_datanode_flash_durable_capacity_bytes > 0) >= 0.8
         for: 5m
@@ -155,8 +155,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A volume has no recent export: see `holdfast doctor`"
+      - alert: HoldfastPartAils
+        # Whichever member is the leader.
+        expr: max by (job, check, subject, cause) (max_over_time(holdfast_metanode_ailment[1m])) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} does not serve as it should ({{ $labels.cause }}): see `holdfast status`"
       - alert: HoldfastCheckFails
-        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup|export|metadata_forked|metadata_rolled_back|metadata_store|second_cluster|unexplained_orphans"} > 0
+        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup|export|metadata_forked|metadata_rolled_back|metadata_store|rebuild|second_cluster|unexplained_orphans"} > 0 unless on (job, instance, check) holdfast_metanode_ailment
         for: 5m
         labels: {severity: warning}
         annotations:

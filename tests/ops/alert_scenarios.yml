@@ -172,3 +172,21 @@ tests:
           - {labels: '{alertname="HoldfastBackupMissing"}', value: 1}
           - {labels: '{alertname="HoldfastExportOverdue"}', value: 1}
           - {labels: '{alertname="HoldfastCheckFails"}', value: 1}
+
+  - name: an ailment is named once, through a change of leader, and a rebuild is no alert
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_leader_known', values: 1+0x20}
+      - {series: 'holdfast_metanode_problem{job="h",instance="b",check="rebuild"}', values: 1+0x20}
+      - {series: 'holdfast_metanode_problem{job="h",instance="a",check="sick_node"}', values: 1 1 0+0x18}
+      - {series: 'holdfast_metanode_problem{job="h",instance="b",check="sick_node"}', values: 0 0 1+0x18}
+      - {series: 'holdfast_metanode_ailment{job="h",instance="a",check="sick_node",subject="data node 3",cause="disk_hung"}', values: 1 1 stale}
+      - {series: 'holdfast_metanode_ailment{job="h",instance="b",check="sick_node",subject="data node 3",cause="disk_hung"}', values: _ _ 1+0x18}
+    promql_expr_test:
+      - expr: count by (alertname, subject, cause) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: &ailing
+          - {labels: '{alertname="HoldfastPartAils",subject="data node 3",cause="disk_hung"}', value: 1}
+      - expr: count by (alertname, subject, cause) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: *ailing

@@ -43,6 +43,23 @@ _STORE_FULL_SHARE = 0.8
 """When the store uses more than this share of `raft.state_bytes_max`, tenants cannot add to it. The
 remaining space is reserved for deletes and for operators."""
 _STORE_OVERDRAWN_SHARE = 0.9
+_AILMENTS_NAMED_MAX = 3
+_AILMENTS_MAX = 100
+"""The most subjects of one check that get a series of the metric `ailment`."""
+_LEADER_CHECKS = ("rebuild",)
+"""The checks that only the leader runs, besides those that report ailments."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ailment:
+    """What is wrong with one part of the cluster."""
+
+    subject: str
+    """The part, such as `data node 3`."""
+    cause: str
+    """A short word for the metric's label, such as `disk_hung`."""
+    found: str
+    """A sentence that names both."""
 
 
 class Problems:
@@ -54,6 +71,7 @@ class Problems:
     def __init__(self) -> None:
         self._by_check: dict[str, Problem] = {}
         self._checks: set[str] = set()
+        self._ailments: dict[str, Sequence[Ailment]] = {}
 
     def report(self, check: str, found: str, advice: str, *, is_urgent: bool = False) -> None:
         """Shows a problem until `clear` is called. An urgent one makes the cluster unhealthy."""
@@ -64,8 +82,27 @@ class Problems:
             check=check, found=found, advice=advice, is_urgent=is_urgent
         )
 
+    def report_each(
+        self, check: str, ailments: Sequence[Ailment], advice: str, *, is_urgent: bool = False
+    ) -> None:
+        """Shows all parts that a check of the leader has found ailing. None clears the check."""
+        if not ailments:
+            self.clear(check)
+            return
+        found = "; ".join(it.found for it in ailments[:_AILMENTS_NAMED_MAX])
+        if (more := len(ailments) - _AILMENTS_NAMED_MAX) > 0:
+            found += f"; and {more} more"
+        self._ailments[check] = ailments[:_AILMENTS_MAX]
+        self.report(check, found, advice, is_urgent=is_urgent)
+
+    def clear_as_follower(self) -> None:
+        """Clears the problems that only the leader can judge."""
+        for check in {*self._ailments.copy(), *_LEADER_CHECKS} & self._by_check.keys():
+            self.clear(check)
+
     def clear(self, check: str) -> None:
         self._checks.add(check)
+        self._ailments.pop(check, None)
         if self._by_check.pop(check, None) is not None:
             _LOG.info("a problem has ended", check=check)
 
@@ -80,6 +117,10 @@ class Problems:
 
     def current(self) -> list[Problem]:
         return sorted(self._by_check.copy().values(), key=lambda problem: problem.check)
+
+    def ailments(self) -> list[tuple[str, Ailment]]:
+        """Returns the current ailments, each with its check."""
+        return [(check, it) for check, each in self._ailments.copy().items() for it in each]
 
     def by_check(self) -> dict[str, bool]:
         """Returns whether each check that has run has a problem now."""

@@ -22,6 +22,8 @@ async def watch_health(member: MemberContext) -> None:
 
 
 async def _look(member: MemberContext) -> None:
+    if not member.leads():
+        member.problems.clear_as_follower()
     report_rollback(member)
     _report_jobs(member)
     free_bytes = (await asyncio.to_thread(shutil.disk_usage, member.config.member.data)).free
