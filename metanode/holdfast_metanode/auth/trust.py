@@ -54,7 +54,7 @@ def check_claims(trust: pb.RoleTrust, claims: dict[str, Any]) -> None:
         raise refusal(problem, Reason.NOT_TRUSTED)
     for each in trust.claims:
         if not (values := _values(claims, each.claim)):
-            raise refusal(f"its claim {each.claim!r} is missing or empty", Reason.NOT_TRUSTED)
+            raise refusal(_why_missing(claims, each.claim), Reason.NOT_TRUSTED)
         verified = _values(claims, f"{each.claim}_verified")
         if (verified or each.claim.rpartition("/")[2] in _VERIFIABLE) and verified != ["true"]:
             raise refusal(
@@ -67,6 +67,18 @@ def check_claims(trust: pb.RoleTrust, claims: dict[str, Any]) -> None:
             raise refusal(
                 f"its claim {each.claim!r} matches none of the role's patterns", Reason.NOT_TRUSTED
             )
+
+
+def _why_missing(claims: dict[str, Any], name: str) -> str:
+    """Explains an absent claim. A source that the token names for it is never contacted."""
+    is_overage = _values(claims, "/_claim_names/groups") or _values(claims, "hasgroups") == ["true"]
+    if is_overage and name.removeprefix("/") == "groups":
+        return (
+            "the issuer has left out its claim 'groups', as the subject is in too many groups "
+            "(Microsoft Entra's overage): have the issuer send only the groups that are assigned "
+            "to the application, or trust app roles with the claim 'roles'"
+        )
+    return f"its claim {name!r} is missing or empty"
 
 
 def _self_asserted(trust: pb.RoleTrust) -> str:

@@ -92,6 +92,17 @@ def test_each_claim_must_match_one_pattern(put_role, exchange, issuer):
             exchange.assume_role(role.arn, issuer.token(**good | bad))
 
 
+@pytest.mark.parametrize("claim", ["groups", "/groups"])
+@pytest.mark.parametrize("marker", [{"_claim_names": {"groups": "src1"}}, {"hasgroups": True}])
+def test_entras_overage_of_groups_is_named(put_role, exchange, issuer, claim, marker):
+    token = issuer.token(**marker)
+    with pytest.raises(Unauthenticated, match=r"too many groups.*assigned to the application"):
+        exchange.assume_role(put_role(claims={claim: "*"}).arn, token)
+    with pytest.raises(Unauthenticated, match="'team' is missing or empty"):
+        exchange.assume_role(put_role(claims={"team": "*"}).arn, token)
+    assert exchange.assume_role(put_role().arn, token).subject == SUBJECT
+
+
 @pytest.mark.parametrize("how", ["revoke", "replace", "delete"])
 def test_keys_and_their_derived_keys_end_for_good(
     trusting_cluster, owner, put_role, exchange, issuer, read, how

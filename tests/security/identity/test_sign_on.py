@@ -81,6 +81,13 @@ def test_a_wrong_id_token_opens_no_session(user, issuer, monkeypatch, claims):
     assert (response.status, response.headers["Set-Cookie"]) == (401, None)
 
 
+def test_the_login_page_is_told_of_an_overage_of_groups(user, issuer, monkeypatch):
+    monkeypatch.setattr(issuer, "id_claims", {"groups": None, "_claim_names": {"groups": "src1"}})
+    refused = user("POST sign-on/finish", 401, **visit_issuer(user, issuer))
+    assert "too many groups" in refused["message"]
+    assert "app roles" in refused["message"]
+
+
 @pytest.mark.heavy
 def test_a_browser_comes_back_to_the_page_that_it_asked_for(console):
     with chromium() as browser, browser.new_context() as context:
