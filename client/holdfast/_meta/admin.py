@@ -5,12 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
 
 from holdfast._closing import Closing
 from holdfast._meta import metadata_methods as methods
+from holdfast._meta.all_spaces import all_spaces
 from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.backup_admin import BackupAdmin, ScanReport, scan
 from holdfast._meta.credentials import ClusterCredential, TokenCredential
@@ -235,8 +237,11 @@ class AdminClient(Closing):
         self._from_leader_or_not()
         return list(self._call(methods.LIST_TENANTS, pb.ListTenantsRequest()).tenants)
 
-    def list_spaces(self, tenant: str) -> list[pb.SpaceInfo]:
-        """Returns a tenant's spaces, sorted by name. Raises NotFound for an unknown tenant."""
+    def list_spaces(self, tenant: str | None) -> list[pb.SpaceInfo]:
+        """Returns a tenant's spaces, sorted by name, or with None every tenant's in turn. Raises
+        NotFound for an unknown tenant."""
+        if tenant is None:
+            return all_spaces(partial(self._call, methods.LIST_TENANT_SPACES), self.list_tenants)
         check_lookup_name("name of a tenant", tenant)
         request = pb.TenantSpacesRequest(tenant=tenant, with_usage=True)
         return list(self._call(methods.LIST_TENANT_SPACES, request).spaces)

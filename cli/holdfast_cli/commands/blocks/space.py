@@ -121,12 +121,9 @@ def list_spaces(
     Examples: [bold]holdfast space list[/], [bold]holdfast space list --tenant team-a[/]
     """
     connection = connection_of(context)
-    if all_tenants:
+    if all_tenants or connection.acts_as_operator:
         with connection.admin() as admin:
-            infos = [info for each in admin.list_tenants() for info in admin.list_spaces(each.name)]
-    elif connection.acts_as_operator:
-        with connection.admin() as admin:
-            infos = admin.list_spaces(connection.required("tenant"))
+            infos = admin.list_spaces(None if all_tenants else connection.required("tenant"))
     else:
         with connection.cluster() as cluster:
             infos = cluster.describe_spaces(usage=True)

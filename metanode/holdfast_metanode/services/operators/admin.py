@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Iterable
+from itertools import islice
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -51,6 +53,8 @@ from holdfast_proto import cache_pb2 as cache
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminServicer
+
+_PAGE_SPACES = 1_000
 
 
 class AdminService(AdminServicer):
@@ -264,7 +268,11 @@ class AdminService(AdminServicer):
         self, request: meta.TenantSpacesRequest, context: Any
     ) -> meta.ListSpacesReply:
         with await self._member.confirmed_view() as view:
-            spaces = view.spaces_of(view.tenant(request.tenant).number)
+            if request.HasField("of_all_tenants_after"):
+                listed = (it for it in view.spaces(request.of_all_tenants_after) if not it.hidden)
+                spaces: Iterable[records.SpaceRecord] = islice(listed, _PAGE_SPACES)
+            else:
+                spaces = view.spaces_of(view.tenant(request.tenant).number)
             infos = [space_info(record) for record in spaces]
         if request.with_usage:
             add_space_usage(self._member, infos)
