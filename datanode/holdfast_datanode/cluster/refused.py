@@ -26,5 +26,6 @@ class Refused:
         kept = self._inactive.difference(view.tenants_deleted, listed) if view.base_version else ()
         self._inactive = {it.number for it in view.tenants if it.state != TENANT_STATE_ACTIVE}
         self._inactive.update(kept)
-        self._seen = self._seen.difference(view.tenants_deleted) | listed
+        self._seen.difference_update(view.tenants_deleted)
+        self._seen |= listed
         return sorted(self._holders), sorted(self._seen if view.are_keys_off else self._inactive)

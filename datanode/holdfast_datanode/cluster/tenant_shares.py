@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from holdfast_datanode.native.interface import Scheduling
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
@@ -29,7 +29,6 @@ class TenantShares:
         self._lock = threading.Lock()
         self._settings: dict[int, pb.TenantQos] = {}
         """The QoS settings of the tenants whose settings differ from the defaults, or once did."""
-        self._tenants: set[int] = set()
         self._deleted: set[int] = set()
         self._applied: dict[int, tuple[int, int, int]] = {}
         self._measured: dict[int, pb.TenantDemand] = {}
@@ -39,21 +38,25 @@ class TenantShares:
         self._totals: dict[int, pb.TenantDemand] = {}
         self._nodes = 1
 
-    def apply_view(self, tenants: Iterable[pb.TenantInfo], nodes: int) -> None:
-        """Applies every tenant's settings. `nodes` is the number of data nodes that serve."""
+    def apply_view(
+        self, tenants: Iterable[pb.TenantInfo], deleted: Iterable[int], nodes: int
+    ) -> None:
+        """Applies the tenants that have changed. `nodes` is the number of data nodes that serve."""
         settings = {tenant.number: tenant.qos for tenant in tenants}
         with self._lock:
-            self._deleted |= self._tenants - settings.keys()
-            self._tenants = set(settings)
-            self._settings = {
+            for number in deleted:
+                self._deleted.add(number)
+                self._settings.pop(number, None)
+            changed = {
                 number: pb.TenantQos(
                     weight=it.weight, max_bandwidth=it.max_bandwidth, max_ops=it.max_ops
                 )
                 for number, it in settings.items()
-                if number in self._applied or it.weight > WEIGHT_DEFAULT or _is_limited(it)
+                if number in self._settings or it.weight > WEIGHT_DEFAULT or _is_limited(it)
             }
-            self._nodes = nodes
-            self._apply()
+            self._settings |= changed
+            affected, self._nodes = changed if nodes == self._nodes else self._settings, nodes
+            self._apply(affected)
 
     def forget_deleted(self, known: Iterable[int]) -> None:
         """Drops the state of each tenant in `known`, the native node's list, that was deleted."""
@@ -80,7 +83,7 @@ class TenantShares:
             self._own = self._measured
             self._totals = {it.tenant_number: it for it in totals.tenants}
             self._nodes = totals.nodes or self._nodes
-            self._apply()
+            self._apply(self._settings)
 
     def _measure(self, tenant: int, elapsed_s: float) -> pb.TenantDemand:
         settings = self._settings[tenant]
@@ -94,8 +97,8 @@ class TenantShares:
         )
         return pb.TenantDemand(tenant_number=tenant, bandwidth=bandwidth, ops=ops)
 
-    def _apply(self) -> None:
-        for number, settings in self._settings.items():
+    def _apply(self, tenants: Mapping[int, pb.TenantQos]) -> None:
+        for number, settings in tenants.items():
             own, total = self._own.get(number, _NO_DEMAND), self._totals.get(number, _NO_DEMAND)
             values = (
                 settings.weight,

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import copy
 import threading
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
-from functools import cached_property, lru_cache
+from functools import lru_cache
 
 import numpy as np
 import numpy.typing as npt
@@ -40,74 +39,68 @@ _NUMBERS_SKIPPED_MAX = 4_096
 _NO_TENANT = meta_pb2.TenantInfo()
 
 
-@dataclass(frozen=True)
 class Spaces:
-    """The cluster's spaces as a data node needs them, kept up to date from views and their deltas.
+    """The cluster's spaces as a data node needs them. A change costs the same however many exist.
 
-    Every mapping is by space number, and is never modified once other threads can see it.
+    Every mapping is by space number, and is changed in place. Other threads may only copy one,
+    which is atomic. A space is in `terms` only while it is in the other mappings.
     """
 
-    redundancies: dict[int, str] = field(default_factory=dict)
-    """Every space's redundancy. The mappings below omit schemes that this release cannot parse."""
-    terms: dict[int, SpaceTerms] = field(default_factory=dict)
-    cut: dict[int, int] = field(default_factory=dict)
-    """The number of data shards of each erasure-coded space."""
-    durable: dict[int, int] = field(default_factory=dict)
-    """The write quorum of each durable space."""
-    pooled: dict[int, int] = field(default_factory=dict)
-    """The block size of each space that holds the chunks of files and topics."""
+    def __init__(self) -> None:
+        self.redundancies: dict[int, str] = {}
+        """Every space's redundancy. The other mappings omit schemes that cannot be parsed."""
+        self.terms: dict[int, SpaceTerms] = {}
+        self.cut: dict[int, int] = {}
+        """The number of data shards of each erasure-coded space."""
+        self.durable: dict[int, int] = {}
+        """The write quorum of each durable space."""
+        self.pooled: dict[int, int] = {}
+        """The block size of each space that holds the chunks of files and topics."""
+        self.pools: dict[int, ReportedPool] = {}
+        """The pools, by the number of their first space."""
+        self.number_max = 0
+        self._schemes: Counter[str] = Counter()
 
-    def updated(self, view: meta_pb2.NodeView) -> Spaces:
-        """Returns the spaces after a view, which may be a delta from the present ones."""
-        if view.base_version and not view.spaces and not view.spaces_deleted:
-            return self
-        old = self if view.base_version else Spaces()
-        new = Spaces(dict(old.redundancies), dict(old.terms), dict(old.cut), dict(old.durable))
-        new.pooled.update(old.pooled)
-        for number in view.spaces_deleted:
-            for mapping in (new.redundancies, new.terms, new.cut, new.durable, new.pooled):
+    def update(self, written: Sequence[meta_pb2.SpaceInfo], deleted: Sequence[int]) -> None:
+        changed = {*deleted, *(info.number for info in written)}
+        for number in deleted:
+            if self.terms.pop(number, None):
+                self._schemes[self.redundancies[number]] -= 1
+            for mapping in (self.redundancies, self.cut, self.durable, self.pooled, self.pools):
                 mapping.pop(number, None)
-        for info in view.spaces:
-            new._add(info)
-        return new
+        for info in written:
+            self._add(info)
+        for first in sorted({it - back for it in changed for back in range(len(CHUNK_BYTES))}):
+            if self.pooled.get(first) == CHUNK_BYTES[0]:
+                self._find_pool(first)
 
-    @cached_property
-    def number_max(self) -> int:
-        return max(self.redundancies, default=0)
-
-    @cached_property
     def places(self) -> tuple[int, int, frozenset[int]]:
-        """The largest owner count of any space, the same with stand-ins, and the stripe widths of
-        erasure-coded spaces."""
-        known = [_parse(text) for text in {self.redundancies[number] for number in self.terms}]
+        """Returns the largest owner count of any space, the same with stand-ins, and the stripe
+        widths of erasure-coded spaces."""
+        known = [_parse(text) for text in +self._schemes]
         has_unknown = len(self.terms) < len(self.redundancies)
         most = LIMITS.owners_max if has_unknown else max((it.owners for it in known), default=1)
         holders = max(most, _SINGLE_HOLDERS) if len(self.durable) < len(self.terms) else most
         return most, holders, frozenset(each.owners for each in known if each.is_erasure_coded)
 
-    @cached_property
-    def pools(self) -> list[ReportedPool]:
-        """The pools. A pool is recognized as consecutively numbered spaces, one per chunk size."""
-        found = []
-        for first in (it for it, size in self.pooled.items() if size == CHUNK_BYTES[0]):
-            classes = 1
-            while (
-                classes < len(CHUNK_BYTES)
-                and self.pooled.get(first + classes) == CHUNK_BYTES[classes]
-            ):
-                classes += 1
-            if classes >= STANDARD_CLASSES - 1:
-                last = first + classes - 1
-                pool = ReportedPool(
-                    tenant_number=self.terms[first][0], first_space=first, size_classes=classes
-                )
-                pool.redundancy, pool.write_quorum = self.redundancies[last], self.durable[last]
-                found.append(pool)
-        return found
+    def _find_pool(self, first: int) -> None:
+        """A pool is recognized as consecutively numbered spaces, one per chunk size."""
+        classes = 1
+        while (
+            classes < len(CHUNK_BYTES) and self.pooled.get(first + classes) == CHUNK_BYTES[classes]
+        ):
+            classes += 1
+        self.pools.pop(first, None)
+        if classes >= STANDARD_CLASSES - 1:
+            last = first + classes - 1
+            pool = self.pools[first] = ReportedPool(
+                tenant_number=self.terms[first][0], first_space=first, size_classes=classes
+            )
+            pool.redundancy, pool.write_quorum = self.redundancies[last], self.durable[last]
 
     def _add(self, info: meta_pb2.SpaceInfo) -> None:
         number = info.number
-        self.redundancies[number] = info.redundancy
+        self.redundancies[number], self.number_max = info.redundancy, max(self.number_max, number)
         try:
             redundancy = _parse(info.redundancy)
         except InvalidArgument as error:
@@ -120,15 +113,16 @@ class Spaces:
             return
         stored_bytes = redundancy.chunk_bytes(info.block_bytes)
         durable = info.storage_class == DURABLE
-        self.terms[number] = (
-            info.tenant_number, stored_bytes, info.ttl_s, info.priority, redundancy.owners, durable,
-        )  # fmt: skip
         if redundancy.is_erasure_coded:
             self.cut[number] = redundancy.data
         if durable:
             self.durable[number] = info.write_quorum or redundancy.owners
         if info.holds_slices:
             self.pooled[number] = info.block_bytes
+        self._schemes[info.redundancy] += number not in self.terms
+        self.terms[number] = (
+            info.tenant_number, stored_bytes, info.ttl_s, info.priority, redundancy.owners, durable,
+        )  # fmt: skip
 
 
 class LeftBehind:
@@ -204,12 +198,11 @@ class View:
         self._held_spaces = held_spaces
         self.is_recovering = False
         """Whether the cluster is in recovery mode, in which nothing is dropped."""
-        self.knowledge: NodeKnowledge | None = None
-        """The state to report to a restored cluster. It is replaced, never modified in place."""
+        self._generation = self._tenant_last = self._space_last = 0
         self.node = node
         self._serving = serving
         self._left_behind = LeftBehind(serving, restored=restored)
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._applied = threading.Event()
         self.version = 0
         """The version of the newest applied view, or 0 before the first."""
@@ -222,8 +215,6 @@ class View:
         self._space_number_max = 0
         self._dropped_pools: deque[int] = deque(maxlen=_DROPPED_POOLS_MAX)
         self._tenants: dict[int, meta_pb2.TenantInfo] = {}
-        self.tenant_names: Mapping[int, str] = {}
-        """The tenants' names by number. The mapping is replaced, never modified in place."""
         self.shares = TenantShares(serving)
         self._listeners: list[Callable[[], None]] = []
         self._ticket_keys: list[tuple[int, bytes]] = []
@@ -252,22 +243,45 @@ class View:
 
     @property
     def spaces(self) -> Mapping[int, SpaceTerms]:
-        """Every space that exists, by number. The mapping is replaced, never changed."""
-        return self._spaces.terms
+        """A copy of every space that exists, by number."""
+        return self._spaces.terms.copy()
 
     @property
     def cut(self) -> Mapping[int, int]:
-        return self._spaces.cut
+        return self._spaces.cut.copy()
 
     @property
     def durable(self) -> Mapping[int, int]:
-        return self._spaces.durable
+        return self._spaces.durable.copy()
 
     @property
     def durable_kv_spaces(self) -> Mapping[int, SpaceTerms]:
         """The durable spaces that hold users' blocks, as opposed to chunks of files and topics."""
-        spaces = self._spaces
-        return {number: spaces.terms[number] for number in spaces.durable.keys() - spaces.pooled}
+        with self._lock:
+            spaces = self._spaces
+            return {it: spaces.terms[it] for it in spaces.durable.keys() - spaces.pooled}
+
+    @property
+    def tenant_names(self) -> Mapping[int, str]:
+        return {number: it.name for number, it in self._tenants.copy().items() if it.name}
+
+    @property
+    def knowledge(self) -> NodeKnowledge | None:
+        """The state to report to a restored cluster. Its size grows with the number of spaces."""
+        with self._lock:
+            if not self.version:
+                return None
+            existing = [*sorted(self._spaces.redundancies), self._space_last + 1]
+            return NodeKnowledge(
+                map=self._map_bytes,
+                view_version=self.version,
+                generation=self._generation,
+                space_last=self._space_number_max,
+                tenant_last=self._tenant_last,
+                pools=self._spaces.pools.values(),
+                dropped_pools=self._dropped_pools,
+                spaces=() if self.is_recovering else existing,
+            )
 
     @contextmanager
     def held(self) -> Iterator[Assignment | None]:
@@ -289,11 +303,12 @@ class View:
                     f"cannot apply the changes since view {view.base_version}: this node has "
                     f"view {self.version}"
                 )
-            spaces = self._spaces.updated(view)
-            assignment = self._next_assignment(view, spaces)
+            has_new_map = self._take_map(view)  # First, so that a bad map changes nothing.
+            vanished = self._take_spaces(view)
+            assignment = self._next_assignment(has_new_map)
             if not self.version:
                 spared = self._held_spaces() if view.is_recovering else ()
-                self._serving.set_spaces_alive(sorted({*spaces.redundancies, *spared}))
+                self._serving.set_spaces_alive(sorted({*self._spaces.redundancies, *spared}))
             self._apply_revocations(view)  # First, so that a starting node never serves them.
             self._ticket_keys = [(key.key_id, key.public_key) for key in view.ticket_keys]
             if self._accepts_tickets:
@@ -304,43 +319,46 @@ class View:
                 )
             if assignment is not None and assignment.epoch != self.epoch:
                 self._serving.set_route(assignment.epoch, assignment.group_count, assignment.owned)
-            self._apply_spaces(spaces, view)
+            self._drop_spaces(vanished, view)
             self._apply_tenants(view)
-            self.is_recovering = view.is_recovering
-            tenant_last = self.knowledge.tenant_last if self.knowledge else 0
-            existing = [*sorted(spaces.redundancies), max(view.space_last, spaces.number_max) + 1]
-            self.knowledge = NodeKnowledge(
-                map=self._map_bytes,
-                view_version=view.version,
-                generation=view.generation,
-                space_last=self._space_number_max,
-                tenant_last=max([tenant_last, *self._tenants]),
-                pools=spaces.pools,
-                dropped_pools=self._dropped_pools,
-                spaces=() if view.is_recovering else existing,
-            )
+            self.is_recovering, self._generation = view.is_recovering, view.generation
             self.assignment = assignment
             self.version = view.version
         self._applied.set()
         for listener in self._listeners:
             listener()
 
-    def _next_assignment(self, view: meta_pb2.NodeView, spaces: Spaces) -> Assignment | None:
-        owners, holders, cut_owners = spaces.places
+    def _take_map(self, view: meta_pb2.NodeView) -> bool:
+        if is_new := bool(view.map or view.map_delta) and view.epoch > self.epoch:
+            data = view.map or patch_map(self._map_bytes, view.map_delta)
+            self.map, self._map_bytes = decode_map(data), data
+        return is_new
+
+    def _take_spaces(self, view: meta_pb2.NodeView) -> set[int]:
+        """Updates the spaces, and returns the numbers of those that are gone."""
+        before = self._spaces
+        spaces, deleted = before, set(view.spaces_deleted)
+        if not view.base_version:
+            spaces, deleted = (
+                Spaces(),
+                before.redundancies.keys() - {it.number for it in view.spaces},
+            )
+        if not view.is_recovering:
+            self._dropped_pools.extend(it for it in sorted(deleted) if it in before.pools)
+        spaces.update(view.spaces, view.spaces_deleted)
+        self._spaces, self._space_last = spaces, max(view.space_last, spaces.number_max)
+        return deleted
+
+    def _next_assignment(self, has_new_map: bool) -> Assignment | None:
+        owners, holders, cut_owners = places = self._spaces.places()
         # Never lower this number. After the space with the most owners is deleted, a similar one
         # can be created. Its blocks can arrive before its view, and must not be dropped as stale.
         self._owners_max = max(self._owners_max, holders)
-        if (view.map or view.map_delta) and view.epoch > self.epoch:
-            data = view.map or patch_map(self._map_bytes, view.map_delta)
-            self.map, self._map_bytes = decode_map(data), data
-        elif spaces.places == self._places:
+        if self.map is None or (not has_new_map and places == self._places):
             return self.assignment
-        if self.map is None:
-            return None
-        self._places = spaces.places
-        space_last = max(view.space_last, spaces.number_max)
+        self._places = places
         assignment = assignment_of(
-            self.node, self.map, self._owners_max, cut_owners, space_last, owners
+            self.node, self.map, self._owners_max, cut_owners, self._space_last, owners
         )
         _log.info(
             "cluster map applied",
@@ -353,9 +371,8 @@ class View:
         )
         return assignment
 
-    def _apply_spaces(self, spaces: Spaces, view: meta_pb2.NodeView) -> None:
-        known, last = spaces.redundancies, max(view.space_last, spaces.number_max)
-        vanished = set() if spaces is self._spaces else self._spaces.redundancies.keys() - known
+    def _drop_spaces(self, vanished: set[int], view: meta_pb2.NodeView) -> None:
+        known, last = self._spaces.redundancies, self._space_last
         if self.version and last > self._space_number_max:
             # Also drop spaces that were created and deleted between two views, so no view listed
             # them.
@@ -365,13 +382,9 @@ class View:
             vanished = set()
         elif self.is_recovering:
             vanished |= {it for it in self._held_spaces() if it <= last and it not in known}
-        if vanished:
-            firsts = (pool.first_space for pool in self._spaces.pools)
-            self._dropped_pools.extend(number for number in firsts if number in vanished)
         for number in sorted(vanished):
             self._serving.drop_space(number)
             _log.info("space dropped", space=number)
-        self._spaces = spaces
         self._space_number_max = max(self._space_number_max, last)
 
     def _apply_revocations(self, view: meta_pb2.NodeView) -> None:
@@ -380,18 +393,17 @@ class View:
             self._revocations = revocations
 
     def _apply_tenants(self, view: meta_pb2.NodeView) -> None:
-        before = self._tenants
-        deleted = view.tenants_deleted if view.base_version else list(before)
-        tenants = dict(before)
+        tenants = self._tenants
+        # Copy each tenant, because a submessage would keep the whole view in memory.
+        written = {tenant.number: copy.copy(tenant) for tenant in view.tenants}
+        deleted = view.tenants_deleted if view.base_version else tenants.keys() - written.keys()
+        for number in {*deleted, *written}:
+            limit_bytes = written.get(number, _NO_TENANT).limit_bytes
+            if limit_bytes != tenants.get(number, _NO_TENANT).limit_bytes:
+                self._serving.set_tenant_limit(number, limit_bytes or None)
         for number in deleted:
             tenants.pop(number, None)
-        # Copy each tenant, because a submessage would keep the whole view in memory.
-        tenants |= {tenant.number: copy.copy(tenant) for tenant in view.tenants}
-        for number in {*deleted, *(tenant.number for tenant in view.tenants)}:
-            limit_bytes = tenants.get(number, _NO_TENANT).limit_bytes
-            if limit_bytes != before.get(number, _NO_TENANT).limit_bytes:
-                self._serving.set_tenant_limit(number, limit_bytes or None)
-        self._tenants = tenants
-        self.tenant_names = {number: it.name for number, it in tenants.items() if it.name}
+        tenants |= written
+        self._tenant_last = max([self._tenant_last, *written])
         nodes = () if self.map is None else self.map.nodes
-        self.shares.apply_view(tenants.values(), sum(node.is_asked for node in nodes))
+        self.shares.apply_view(written.values(), deleted, sum(node.is_asked for node in nodes))

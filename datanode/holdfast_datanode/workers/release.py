@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
+from holdfast_datanode.cluster.assignment import Assignment
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.native.interface import BlockMover
 from holdfast_kvstore.runtime.jobs import Job
@@ -15,6 +16,9 @@ _PASSES = 2
 the first pass, so a second one is needed."""
 _REST_S = 0.001
 """The pause between steps, so that a thread that applies a new view can get the view's lock."""
+_STORE_REST_S_PER_SPACE = 0.000_1
+"""Saving takes longer the more spaces exist, so changes of spaces are saved together for longer."""
+_STORE_REST_S_MAX = 5.0
 
 
 class ReleaseWorker(Job):
@@ -40,7 +44,8 @@ class ReleaseWorker(Job):
         self._blocks = blocks
         self._view = view
         self._store = store
-        self._stored: NodeKnowledge | None = None
+        self._stored_version, self._store_at_s = 0, 0.0
+        self._stored_assignment: Assignment | None = None
         self._delay_s = delay_ms / 1000
         self._monotonic_s = monotonic_s
         self._due_s = 0.0
@@ -49,12 +54,23 @@ class ReleaseWorker(Job):
         self._passes = 0
 
     def work(self) -> float | None:
-        """Sweeps a bounded part of the index, if the set of groups to keep has changed."""
-        with self._view.held() as assignment:
-            known, is_recovering = self._view.knowledge, self._view.is_recovering
-        if known is not None and known is not self._stored:
+        """Saves what the node knows, and sweeps a bounded part of the index if that is due."""
+        view, now_s = self._view, self._monotonic_s()
+        with view.held() as assignment:
+            is_recovering, is_unsaved = view.is_recovering, view.version != self._stored_version
+            is_due = assignment is not self._stored_assignment or now_s >= self._store_at_s
+            known = view.knowledge if is_unsaved and is_due else None
+        if known is not None:
             self._store(known)
-            self._stored = known
+            self._stored_version, self._stored_assignment = known.view_version, assignment
+            rest_s = min(_STORE_REST_S_PER_SPACE * len(known.spaces), _STORE_REST_S_MAX)
+            self._store_at_s = now_s + rest_s
+        sweep_in_s = self._sweep(assignment, is_recovering)
+        if is_unsaved and not is_due:
+            return min(self._store_at_s - now_s, sweep_in_s or _STORE_REST_S_MAX)
+        return sweep_in_s
+
+    def _sweep(self, assignment: Assignment | None, is_recovering: bool) -> float | None:
         if assignment is None or assignment.kept is None or is_recovering:
             return None
         wanted = (assignment.group_count, assignment.kept, assignment.space_last)

@@ -5,8 +5,8 @@ Each message is built once for all watchers that know the same version.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import TypeVar
 
 from holdfast_kvstore.cluster.map_codec import diff_maps
@@ -55,9 +55,9 @@ class MapUpdates:
 class _Snapshot:
     epoch: int
     map: bytes
-    space_last: int
-    spaces: Mapping[int, meta.SpaceInfo]
-    tenants: Mapping[int, meta.TenantInfo]
+    spaces: Iterable[int] = ()
+    """The numbers of the spaces that were written or deleted since the previous snapshot."""
+    tenants: Iterable[int] = ()
     revoked: frozenset[int] = frozenset()
 
 
@@ -75,7 +75,7 @@ class NodeUpdates:
         """Returns the data nodes' view, or only its version if the watcher is up to date."""
         version = view.counters().view_version
         if version not in self._snapshots:
-            _keep(self._snapshots, version, self._snapshot(view, version))
+            _keep(self._snapshots, version, self._snapshot(view))
             self._replies.clear()
         if version <= known_version:
             return meta.NodeView(version=version)
@@ -84,24 +84,21 @@ class NodeUpdates:
             self._replies[base] = self._build(view, base, version)
         return self._replies[base]
 
-    def _snapshot(self, view: StateView, version: int) -> _Snapshot:
-        epoch, space_last = view.epoch(), view.counters().space_last
-        last_version = max(self._snapshots, default=0)
-        last = self._snapshots.get(last_version)
-        # Each new map raises both the version and the epoch by one. So if both rose equally, only
-        # the map has changed.
-        if last and (version - last_version, space_last) == (epoch - last.epoch, last.space_last):
-            return replace(last, epoch=epoch, map=view.map_bytes())
+    def _snapshot(self, view: StateView) -> _Snapshot:
+        epoch, last = view.epoch(), self._snapshots.get(max(self._snapshots, default=0))
         data = last.map if last and epoch == last.epoch else view.map_bytes()
-        spaces, tenants = self._spaces.read(view.reader), self._tenants.read(view.reader)
-        return _Snapshot(epoch, data, space_last, spaces, tenants, revoked_holders(view.reader))
+        spaces, tenants = list(self._spaces.refresh(view)), list(self._tenants.refresh(view))
+        return _Snapshot(epoch, data, spaces, tenants, revoked_holders(view.reader))
 
     def _build(self, view: StateView, base: int, version: int) -> meta.NodeView:
-        old = self._snapshots[base] if base else _Snapshot(0, b"", 0, {}, {})
+        old = self._snapshots[base] if base else _Snapshot(0, b"")
         new = self._snapshots[version]
         delta = diff_maps(old.map, new.map) if base and new.epoch != old.epoch else b""
-        spaces, spaces_deleted = _changes(old.spaces, new.spaces)
-        tenants, tenants_deleted = _changes(old.tenants, new.tenants)
+        since = [snapshot for number, snapshot in self._snapshots.items() if number > base]
+        spaces, spaces_deleted = _changes(self._spaces.values, base, (it.spaces for it in since))
+        tenants, tenants_deleted = _changes(
+            self._tenants.values, base, (it.tenants for it in since)
+        )
         recovery = recovery_of(view.reader)
         return meta.NodeView(
             version=version,
@@ -118,7 +115,7 @@ class NodeUpdates:
             ticket_keys=[
                 meta.TicketKey(key_id=key_id(key), public_key=key) for key in view.map().ticket_keys
             ],
-            space_last=new.space_last,
+            space_last=view.counters().space_last,
             generation=recovery.generation,
             is_recovering=recovery.is_recovering,
             are_keys_off=awaits_operator(recovery),
@@ -132,13 +129,13 @@ def _keep(history: dict[int, _Value], version: int, value: _Value) -> None:
 
 
 def _changes(
-    old: Mapping[int, _Value], new: Mapping[int, _Value]
+    values: Mapping[int, _Value], base: int, written: Iterable[Iterable[int]]
 ) -> tuple[list[_Value], list[int]]:
-    """Returns the values that are new or changed, and the numbers that are gone."""
-    if old is new:
-        return [], []
-    changed = [value for number, value in new.items() if old.get(number) is not value]
-    return changed, sorted(old.keys() - new.keys())
+    """Returns the values that are new or changed since `base`, and the numbers that are gone."""
+    numbers = sorted(set().union(*written) if base else values)
+    return [values[it] for it in numbers if it in values], [
+        it for it in numbers if it not in values
+    ]
 
 
 def _served_tenant(data: bytes) -> meta.TenantInfo:

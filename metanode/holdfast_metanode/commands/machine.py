@@ -24,6 +24,7 @@ from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.audit.logs import AuditLogs
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.row_journal import RowJournal
 from holdfast_metanode.state.sessions import charge_of
 from holdfast_metanode.state.view import MapCache, OpenView, StateView
 from holdfast_metanode.store.interface import (
@@ -106,9 +107,10 @@ class StateMachine:
         self._store = store
         self._writing = MapCache()
         self._reading = MapCache()
+        self._journal = RowJournal()
         self._workspace: Workspace | None = None
         self._prepared: tuple[tuple[int, int], Generator[list[bytes], None, None]] | None = None
-        self._current: tuple[OpenView, StateView] | None = None
+        self._current: tuple[AbstractContextManager[StateView], StateView] | None = None
         self.memo: dict[object, Any] = {}
         """A cache for values derived from the `current` view. Closing the view empties it."""
         self.cluster_changes = 0
@@ -135,12 +137,12 @@ class StateMachine:
 
     def view(self) -> AbstractContextManager[StateView]:
         """Opens a view of the last commit. Only the node's event loop may call this."""
-        return OpenView(self._store, self._reading)
+        return OpenView(self._store, self._reading, self._journal)
 
     def current(self) -> StateView:
         """Returns a shared view of the last commit, valid until the caller's next `await`."""
         if self._current is None:
-            self._current = (opened := OpenView(self._store, self._reading)), opened.__enter__()
+            self._current = (opened := self.view()), opened.__enter__()
         return self._current[1]
 
     def release(self) -> None:
@@ -187,7 +189,7 @@ class StateMachine:
         """Applies `entries`. Yields an empty list before the commit, and the results after it."""
         self.release()
         earlier, self.appended_to = self.appended_to, set()
-        cluster_changes, rows = self.cluster_changes, None
+        cluster_changes = self.cluster_changes
         try:
             with self._store.write() as writer:
                 position = read_applied(writer)
@@ -205,8 +207,8 @@ class StateMachine:
                         writer.put(APPLIED, position.SerializeToString())
                     fingerprints.append((entry.index, writer.fingerprint))
                 appended_to, self.appended_to = self.appended_to, earlier
-                if self.deltas is not None and cluster_changes == self.cluster_changes:
-                    rows = writer.changes()
+                rows, is_local = writer.changes(), cluster_changes == self.cluster_changes
+                self._journal.note(position.index, rows)
                 yield []
                 self.release()
         except BaseException:
@@ -215,7 +217,7 @@ class StateMachine:
             raise
         self.fingerprints.extend(fingerprints)
         self.appended_to |= appended_to
-        if rows is not None and self.deltas is not None:
+        if is_local and self.deltas is not None:
             all_of = [before, *[fingerprint for _, fingerprint in fingerprints]]
             self.deltas.append(Delta(entries[0].index, position.term, all_of, rows, appended_to))
         yield results
@@ -238,6 +240,7 @@ class StateMachine:
                 found = position.index, position.term, writer.fingerprint
                 if found != (delta.last_index, delta.last_term, delta.fingerprints[-1]):
                     raise _OtherStateError
+                self._journal.note(position.index, delta.rows)
         except _OtherStateError:
             return False
         self.fingerprints.extend(enumerate(delta.fingerprints[1:], delta.first_index))
@@ -253,6 +256,7 @@ class StateMachine:
     def install(self, checkpoint: Checkpoint) -> None:
         self.discard()
         self.release()
+        self._journal.skip_to(checkpoint.index)
         self._store.install(checkpoint.index)
         self._writing.clear()
         self._reading.clear()

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.survival import survival_of
-from holdfast_metanode.state.hot_records import decoded_spaces
+from holdfast_metanode.state.hot_records import SpaceCounts
 from holdfast_metanode.state.namespace.former_pools import former_spaces
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import meta_pb2 as meta
@@ -37,7 +37,7 @@ class Survivals:
     def __init__(self) -> None:
         self._version = (-1, frozenset[int](), frozenset[int]())
         self._found: list[meta.Survival] = []
-        self._redundancies = decoded_spaces(lambda spec: spec.redundancy)
+        self._redundancies = SpaceCounts(lambda spec: spec.redundancy)
 
     def of(self, view: StateView, nodes: Iterable[meta.NodeInfo]) -> list[meta.Survival]:
         """Returns one entry per redundancy, by name. Raises Unavailable before bootstrap."""
@@ -46,8 +46,7 @@ class Survivals:
         version = (view.counters().view_version, lacking, former)
         if version != self._version:
             cluster_map = view.map()
-            spaces = self._redundancies.read(view.reader)
-            used = {redundancy for number, redundancy in spaces.items() if number not in former}
+            used = self._redundancies.kinds(view, without=former)
             self._found = [
                 survival_info(cluster_map, each, lacking) for each in sorted(used, key=str)
             ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from holdfast_metanode.state.hot_records import decoded_spaces
+from holdfast_metanode.state.hot_records import SpaceCounts
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import meta_pb2 as meta
 
@@ -41,25 +41,18 @@ class DurableDemand:
 
 
 class DurableDemandCache:
-    """Caches the demand until a space is created or deleted, as there may be a million spaces."""
+    """Follows the demand as spaces are created and deleted, as there may be a million spaces."""
 
     def __init__(self) -> None:
-        self._version = (0, 0)
-        self._demand = DurableDemand()
-        self._spaces = decoded_spaces(
-            lambda spec: (spec.redundancy.owners, spec.chunk_bytes) if spec.is_durable else None
+        self._spaces = SpaceCounts(
+            lambda spec: (spec.redundancy.owners, spec.chunk_bytes) if spec.is_durable else (0, 0)
         )
 
     def of(self, view: StateView) -> DurableDemand:
-        counters = view.counters()
-        if not counters.durable_spaces:
+        if not view.counters().durable_spaces:
             return DurableDemand()
-        version = (counters.space_last, counters.durable_spaces)
-        if version != self._version:
-            durable = [each for each in set(self._spaces.read(view.reader).values()) if each]
-            self._version = version
-            self._demand = DurableDemand(
-                frozenset(owners for owners, _ in durable),
-                max(chunk_bytes for _, chunk_bytes in durable),
-            )
-        return self._demand
+        durable = self._spaces.kinds(view)
+        return DurableDemand(
+            frozenset(owners for owners, _ in durable if owners),
+            max(chunk_bytes for _, chunk_bytes in durable),
+        )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable
 from functools import cached_property
 from typing import Generic, TypeVar
 
@@ -10,7 +11,6 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.view import StateView
-from holdfast_metanode.store.interface import Reader
 from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto import command_pb2 as records
 
@@ -67,35 +67,44 @@ class HotRecords:
 
 
 class DecodedRows(Generic[_Value]):
-    """A decoded copy of one table, for tables that are large and change a few rows at a time.
-
-    Decodes each row once. Comparing a row's bytes costs a small fraction of decoding it.
-    """
+    """A decoded copy of the tenants or the spaces. It reads only the rows that have changed."""
 
     def __init__(self, table: bytes, decode: Callable[[bytes], _Value]) -> None:
         self._table = table
         self._decode = decode
-        self._rows: dict[bytes, bytes] = {}
-        self._values: dict[int, _Value] = {}
+        self._index = -1
+        self.values: dict[int, _Value] = {}
+        """The values as of the last `refresh`, by the number in their key."""
 
-    def read(self, reader: Reader) -> Mapping[int, _Value]:
-        """Returns the values by the number in their key. A returned mapping is never modified. An
-        unchanged value is the same object as in the last result, and so is an unchanged mapping."""
-        rows = dict(reader.scan(self._table))
-        if rows != self._rows:
-            known, values = self._rows, dict(self._values)
-            for key in known.keys() - rows.keys():
-                del values[tables.u32_of(key)]
-            for key, data in rows.items():
-                if known.get(key) != data:
-                    values[tables.u32_of(key)] = self._decode(data)
-            self._rows, self._values = rows, values
-        return self._values
+    def refresh(self, view: StateView) -> dict[int, _Value | None]:
+        """Updates `values`, and returns the previous value of each row that may have changed."""
+        keys = view.journal.written_after(self._index, self._table) if view.journal else None
+        rows: dict[int, bytes | None]
+        if keys is None:
+            rows = dict.fromkeys(self.values)
+            rows |= {tables.u32_of(key): data for key, data in view.reader.scan(self._table)}
+        else:
+            rows = {tables.u32_of(key): view.reader.get(key) for key in sorted(keys)}
+        decoded = {number: self._decode(data) for number, data in rows.items() if data is not None}
+        previous = {number: self.values.pop(number, None) for number in rows}
+        self.values |= decoded
+        self._index = view.applied().index
+        return previous
 
 
-def decoded_spaces(convert: Callable[[SpaceSpec], _Value]) -> DecodedRows[_Value]:
-    """Returns a copy of the table of spaces that keeps `convert(spec)` for each."""
-    return DecodedRows(
-        tables.SPACES,
-        lambda data: convert(SpaceSpec.decode(records.SpaceRecord.FromString(data).spec)),
-    )
+class SpaceCounts(Generic[_Value]):
+    """Counts the spaces by `kind_of(spec)`, which has few distinct values and is never None."""
+
+    def __init__(self, kind_of: Callable[[SpaceSpec], _Value]) -> None:
+        self._counts: Counter[_Value] = Counter()
+        self._spaces = DecodedRows(
+            tables.SPACES,
+            lambda data: kind_of(SpaceSpec.decode(records.SpaceRecord.FromString(data).spec)),
+        )
+
+    def kinds(self, view: StateView, without: frozenset[int] = frozenset()) -> list[_Value]:
+        """Returns the kinds of all spaces but those numbered `without`."""
+        previous, kinds = self._spaces.refresh(view), self._spaces.values
+        self._counts.update(kinds[number] for number in previous if number in kinds)
+        self._counts.subtract(kind for kind in previous.values() if kind is not None)
+        return list(self._counts - Counter(kinds[number] for number in without if number in kinds))

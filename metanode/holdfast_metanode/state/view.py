@@ -12,6 +12,7 @@ from holdfast_kvstore.errors import NotFound, Unavailable
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.levels import rules_in
+from holdfast_metanode.state.row_journal import RowJournal
 from holdfast_metanode.store.interface import Reader, Store, read_applied
 from holdfast_metanode.upgrade.rules import Rules
 from holdfast_proto import command_pb2 as records
@@ -42,9 +43,10 @@ class MapCache:
 class StateView:
     """Typed reads of one transaction. A view must not outlive its transaction."""
 
-    def __init__(self, source: Reader, cache: MapCache) -> None:
+    def __init__(self, source: Reader, cache: MapCache, journal: RowJournal | None = None) -> None:
         self.reader = source
         """The transaction itself, for the tables of `state.namespace`."""
+        self.journal = journal
         self._cache = cache
 
     # ------------------------------------------------------------------------ cluster
@@ -148,9 +150,9 @@ class StateView:
             )
         return found
 
-    def spaces(self) -> Iterator[records.SpaceRecord]:
-        """Yields all spaces in the order of their numbers."""
-        for _, data in self.reader.scan(tables.SPACES):
+    def spaces(self, after: int = 0) -> Iterator[records.SpaceRecord]:
+        """Yields all spaces whose numbers are higher than `after`, in the order of those."""
+        for _, data in self.reader.scan(tables.SPACES, after.to_bytes(4, "big") + b"\0"):
             yield records.SpaceRecord.FromString(data)
 
     def spaces_of(self, tenant_number: int) -> Iterator[records.SpaceRecord]:
@@ -188,14 +190,15 @@ class StateView:
 class OpenView:
     """A context that gives typed reads of a store's last commit."""
 
-    __slots__ = ("_cache", "_reading")
+    __slots__ = ("_cache", "_journal", "_reading")
 
-    def __init__(self, store: Store, cache: MapCache) -> None:
+    def __init__(self, store: Store, cache: MapCache, journal: RowJournal) -> None:
         self._reading = store.read()
+        self._journal = journal
         self._cache = cache
 
     def __enter__(self) -> StateView:
-        return StateView(self._reading.__enter__(), self._cache)
+        return StateView(self._reading.__enter__(), self._cache, self._journal)
 
     def __exit__(self, *details: Any) -> None:
         self._reading.__exit__(*details)

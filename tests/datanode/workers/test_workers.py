@@ -134,6 +134,33 @@ def test_blocks_of_groups_that_went_elsewhere_are_dropped_after_a_while() -> Non
     assert worker.work() is None
 
 
+def test_many_spaces_are_saved_together_and_a_new_map_at_once() -> None:
+    node, now_s, saved = FakeNode(), 0.0, []
+    view = View(1, node)
+    worker = ReleaseWorker(
+        node, view, delay_ms=60_000, store=saved.append, monotonic_s=lambda: now_s
+    )
+
+    def apply(version, numbers=(), **fields):
+        spaces = [meta_pb2.SpaceInfo(number=it, redundancy="single") for it in numbers]
+        view.apply(
+            meta_pb2.NodeView(version=version, base_version=version - 1, spaces=spaces, **fields)
+        )
+        return worker.work()
+
+    apply(1, range(1, 10_000), epoch=1, map=encode_map(cluster_map([[1]], epoch=1)))
+    apply(2, [10_000])
+    now_s += apply(3, [10_001])
+    assert (now_s, len(saved)) == (1, 1)
+    worker.work()
+    apply(4, epoch=2, map=encode_map(cluster_map([[1]], epoch=2)))
+    assert [(it.view_version, it.space_last) for it in saved] == [
+        (1, 9_999),
+        (3, 10_001),
+        (4, 10_001),
+    ]
+
+
 def test_nothing_is_dropped_while_this_node_is_not_in_the_map() -> None:
     node = FakeNode(blocks={(7, 0, "a")})
     view = View(9, node)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import sys
 
 import pytest
 
@@ -11,6 +12,9 @@ from holdfast_datanode.cluster.view import View
 from holdfast_kvstore.cluster.map_codec import diff_maps, encode_map, patch_map
 from holdfast_kvstore.errors import Corrupt, HoldfastError
 from holdfast_metanode.cluster.updates import MapUpdates, NodeUpdates
+from holdfast_metanode.services.survivals import Survivals
+from holdfast_metanode.state import row_journal
+from holdfast_metanode.state.durable_demand import DurableDemandCache
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.support.fake_native_node import FakeNode
@@ -28,6 +32,8 @@ def change_something(cluster: SimulatedCluster, chance: random.Random) -> None:
         lambda: cluster.add_tenant(name, with_volume=name == "t0"),
         lambda: cluster.run(delete_space=records.DeleteSpace(tenant_number=number, name="kv")),
         lambda: cluster.run(delete_tenant=records.DeleteTenant(name=name)),
+        lambda: cluster.run(delete_tenant=records.DeleteTenant(name=name, with_data=True)),
+        lambda: cluster.run(collect_garbage=records.CollectGarbage()),
         lambda: cluster.run(set_tenant_limit=limit),
         lambda: cluster.run(
             set_node_state=records.SetNodeState(node=node, incarnation=1, state=state)
@@ -38,7 +44,10 @@ def change_something(cluster: SimulatedCluster, chance: random.Random) -> None:
         chance.choice(changes)()
 
 
-def test_deltas_lead_to_the_same_state_as_whole_views() -> None:
+@pytest.mark.parametrize("journal_rows", [3, 1_000], ids=["overflowing", "complete"])
+def test_deltas_lead_to_the_same_state_as_whole_views(monkeypatch, journal_rows: int) -> None:
+    monkeypatch.setattr(row_journal, "_ROWS_MAX", journal_rows)
+    demand, survivals = DurableDemandCache(), Survivals()
     seed = draw_seed()
     chance, cluster = random.Random(seed), SimulatedCluster(8)
     for_nodes, for_clients = NodeUpdates(), MapUpdates()
@@ -63,10 +72,60 @@ def test_deltas_lead_to_the_same_state_as_whole_views() -> None:
             fresh_native = FakeNode()
             fresh = View(1, fresh_native)
             fresh.apply(NodeUpdates().reply(view, 0, as_delta=False))
+            assert demand.of(view) == DurableDemandCache().of(view), seed
+            assert survivals.of(view, []) == Survivals().of(view, []), seed
+        for name in ("spaces", "pools"):
+            assert getattr(watcher.knowledge, name) == getattr(fresh.knowledge, name), seed
         for name in ("version", "map", "spaces", "cut", "durable", "tenant_names"):
             assert getattr(watcher, name) == getattr(fresh, name), (seed, step, name)
         assert limits_of(native) == limits_of(fresh_native), seed
     assert deltas > 10
+
+
+def lines_run_by(work) -> int:
+    count, tracer = 0, sys.gettrace()
+
+    def trace(frame, event, argument):
+        nonlocal count
+        count += event == "line" and "/tests/" not in frame.f_code.co_filename
+        return trace
+
+    sys.settrace(trace)
+    try:
+        work()
+    finally:
+        sys.settrace(tracer)
+    return count
+
+
+def test_a_tenant_takes_the_same_work_however_many_exist() -> None:
+    cluster, updates, node = SimulatedCluster(8), NodeUpdates(), View(1, FakeNode())
+    demand, survivals = DurableDemandCache(), Survivals()
+    cluster.place()
+
+    def publish() -> None:
+        with cluster.machine.view() as view:
+            node.apply(updates.reply(view, node.version, as_delta=True))
+            demand.of(view)
+            survivals.of(view, [])
+
+    def add_and_delete() -> None:
+        spaces = len(node.spaces)
+        cluster.add_tenant("brief", with_volume=True)
+        publish()
+        cluster.run(delete_tenant=records.DeleteTenant(name="brief", with_data=True))
+        for _ in range(5):
+            cluster.run(collect_garbage=records.CollectGarbage())
+            publish()
+        assert len(node.spaces) == spaces
+
+    lines = []
+    for numbers in (range(5), range(5, 200)):
+        for number in numbers:
+            cluster.add_tenant(f"t{number}", with_volume=True)
+        publish()
+        lines.append(lines_run_by(add_and_delete))
+    assert lines[1] < lines[0] + 195, "not even one more line for each tenant"
 
 
 def limits_of(native: FakeNode) -> dict[int, int]:
