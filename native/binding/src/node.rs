@@ -12,6 +12,7 @@ use holdfast_node::{
 };
 use holdfast_wire::SyncState;
 use pyo3::buffer::PyBuffer;
+use pyo3::exceptions::PyConnectionError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyMapping};
 
@@ -393,6 +394,27 @@ impl Node {
 
     fn set_first_epoch(&self, epoch: u64) {
         self.0.set_first_epoch(epoch);
+    }
+
+    fn set_cluster_time(&self, unix_ms: u64) {
+        self.0.set_cluster_time(unix_ms);
+    }
+
+    fn probe_peer(
+        &self,
+        py: Python<'_>,
+        peer_address: String,
+        peer_node: u64,
+        ticket: &[u8],
+        deadline_ms: u32,
+    ) -> PyResult<u64> {
+        let peer = Peer {
+            node: peer_node,
+            address: peer_address,
+            ticket: exactly("ticket", ticket)?,
+        };
+        py.detach(|| self.0.probe_peer(&peer, deadline_ms))
+            .map_err(PyConnectionError::new_err)
     }
 
     fn catch_up(

@@ -162,6 +162,9 @@ fn set_flash_items(dict: &Bound<'_, PyDict>, tier: &TierStats) -> PyResult<()> {
         ("write_errors", counters.write_errors),
         ("sync_errors", counters.sync_errors),
         ("silences", counters.stalls),
+        ("waiting_us", flash.waiting_us),
+        ("disk_writes", counters.disk_writes),
+        ("disk_write_us", counters.disk_write_us),
     ];
     for (name, value) in items {
         dict.set_item(format!("flash_{name}"), value)?;

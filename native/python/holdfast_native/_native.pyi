@@ -1239,6 +1239,10 @@ class Node:
         """Raises the flash mark to `mark`, and returns whether it is on stable storage."""
     def set_first_epoch(self, epoch: int) -> None:
         """Refuses durable writes under maps older than the one that this process joined with."""
+    def set_cluster_time(self, unix_ms: int) -> None:
+        """Sets the cluster's time, by which tickets are checked from now on."""
+    def probe_peer(self, peer_address: str, peer_node: int, ticket: bytes, deadline_ms: int) -> int:
+        """Returns the microseconds until a peer answers a hello. Raises ConnectionError."""
     def catch_up(self, peer_address: str, peer_node: int, ticket: bytes, deadline_ms: int) -> int:
         """Applies the deletes that a peer got and this node missed. Returns the blocks dropped."""
     def stats(self) -> dict[str, Any]:

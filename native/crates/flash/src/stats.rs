@@ -40,6 +40,8 @@ pub struct FlashStats {
     pub lost: bool,
     /// The disk is unresponsive. New reads and writes are refused until it responds.
     pub unresponsive: bool,
+    /// The age of the oldest disk operation in flight, in microseconds.
+    pub waiting_us: u64,
     /// Used bytes of each space that holds blocks, rounded up to pages.
     pub spaces: Vec<SpaceUsage>,
     /// Counters; they only grow.
@@ -103,4 +105,8 @@ pub struct Counters {
     pub sync_errors: u64,
     /// The number of times that the disk became unresponsive.
     pub stalls: u64,
+    /// The writes of batches and the syncs that the disk has ended.
+    pub disk_writes: u64,
+    /// The microseconds that they took together.
+    pub disk_write_us: u64,
 }

@@ -65,6 +65,11 @@ impl Node {
         self.shared.trust.set(sync, until_ms);
     }
 
+    /// Sets the cluster's time, by which tickets are issued and therefore checked.
+    pub fn set_cluster_time(&self, unix_ms: u64) {
+        self.shared.clock.follow_cluster(unix_ms);
+    }
+
     /// Refuses durable writes under maps older than the one that this process joined with. This
     /// upholds the promises of an earlier process, which were only kept in memory, because every
     /// join raises the epoch.

@@ -1,4 +1,4 @@
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::PageMemory;
 use crate::state::QueuedRead;
@@ -38,6 +38,9 @@ pub(super) enum Flight {
 pub(super) struct Flights {
     list: Vec<Option<(Flight, Instant)>>,
     vacant: Vec<usize>,
+    /// The number of writes and syncs that have ended, and the microseconds that they took.
+    pub(super) writes: u64,
+    pub(super) write_us: u64,
 }
 
 impl Flights {
@@ -51,9 +54,9 @@ impl Flights {
         flights.any(|(flight, _)| !matches!(flight, Flight::Read { .. }))
     }
 
-    pub(super) fn oldest(&self) -> Option<Duration> {
-        let begun = self.list.iter().flatten().map(|(_, begun)| *begun);
-        begun.min().map(|begun| begun.elapsed())
+    /// Returns when the oldest operation began.
+    pub(super) fn oldest(&self) -> Option<Instant> {
+        self.list.iter().flatten().map(|(_, begun)| *begun).min()
     }
 
     pub(super) fn into_reads(self) -> impl Iterator<Item = QueuedRead> {
@@ -76,7 +79,11 @@ impl Flights {
     }
 
     pub(super) fn take(&mut self, token: u64) -> Option<Flight> {
-        let (flight, _) = self.list.get_mut(token as usize)?.take()?;
+        let (flight, begun) = self.list.get_mut(token as usize)?.take()?;
+        if matches!(flight, Flight::Batch { .. } | Flight::Sync { .. }) {
+            self.writes += 1;
+            self.write_us += begun.elapsed().as_micros() as u64;
+        }
         self.vacant.push(token as usize);
         Some(flight)
     }

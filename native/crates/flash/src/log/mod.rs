@@ -213,10 +213,11 @@ impl Log {
             self.give_up();
             return false;
         }
-        self.watch(!completions.is_empty());
+        let answered = !completions.is_empty();
         for completion in completions.drain(..) {
             self.complete(completion);
         }
+        self.watch(answered);
         self.completions = completions;
         self.tell();
         true
@@ -231,7 +232,8 @@ impl Log {
         Duration::from_millis(u64::from(state.config.unresponsive_after_ms) / 2)
     }
 
-    /// Marks the disk as unresponsive while operations are overdue and nothing completes.
+    /// Publishes the disk's delays, and marks it as unresponsive while operations are overdue and
+    /// nothing completes.
     fn watch(&mut self, answered: bool) {
         if answered {
             self.answered_at = Instant::now();
@@ -239,7 +241,10 @@ impl Log {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
         let timeout = Duration::from_millis(state.config.unresponsive_after_ms.into());
-        let waiting = self.flights.oldest().is_some_and(|age| age >= timeout);
+        state.waiting_since = self.flights.oldest();
+        state.counters.disk_writes = self.flights.writes;
+        state.counters.disk_write_us = self.flights.write_us;
+        let waiting = (state.waiting_since).is_some_and(|since| since.elapsed() >= timeout);
         let unresponsive = waiting && self.answered_at.elapsed() >= timeout;
         state.counters.stalls += u64::from(unresponsive && !state.unresponsive);
         state.unresponsive = unresponsive;

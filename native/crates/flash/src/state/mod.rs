@@ -100,6 +100,8 @@ pub(crate) struct State {
     pub(crate) counters: Counters,
     pub(crate) health: Health,
     pub(crate) unresponsive: bool,
+    /// When the oldest disk operation in flight began.
+    pub(crate) waiting_since: Option<Instant>,
     /// The store is closing, and accepts no new work.
     pub(crate) stopping: bool,
     /// The deadline after which a closing store abandons its remaining work.
@@ -156,6 +158,7 @@ impl State {
             counters: Counters::default(),
             health: Health::Serving,
             unresponsive: false,
+            waiting_since: None,
             stopping: false,
             close_by: None,
             aging: Aging::new(now),
@@ -288,6 +291,7 @@ impl State {
             failed: self.health != Health::Serving,
             lost: self.health == Health::Lost,
             unresponsive: self.unresponsive,
+            waiting_us: (self.waiting_since).map_or(0, |it| it.elapsed().as_micros() as u64),
             counters: self.counters.clone(),
         }
     }

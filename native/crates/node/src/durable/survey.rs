@@ -293,6 +293,9 @@ fn lost(key: RecordKey, poll: &Poll<'_>, own: usize, record: Record, fetch: &Fet
     lost.write_id = fetch.digest;
     lost.stamp = fetch.stamp;
     lost.is_copy = fetch.is_copy;
-    lost.is_move = poll.holders[own].is_entering && fetch.is_copy && poll.unheard() == 0;
+    // A previous owner with an empty disk responds, but has no copy to hand over.
+    let is_redundant =
+        poll.unheard() == 0 && fetch.spare + poll.rules.needed() >= poll.rules.owners;
+    lost.is_move = poll.holders[own].is_entering && fetch.is_copy && is_redundant;
     lost
 }

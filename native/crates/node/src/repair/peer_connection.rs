@@ -14,8 +14,8 @@ use holdfast_wire::{
     Welcome, WireError,
 };
 
-use crate::Clock;
 use crate::server::shared::Shared;
+use crate::{Clock, Node};
 
 /// The maximum payload of one read, small enough to be checksummed from the CPU cache.
 const PIECE_BYTES: usize = 256 << 10;
@@ -82,6 +82,24 @@ impl Origin for Shared {
 
     fn map_epoch(&self) -> u64 {
         self.route().epoch()
+    }
+}
+
+impl Node {
+    /// Connects to a peer as a client would, and returns the microseconds until its response. A
+    /// refusal counts as a response. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// Why the peer did not respond.
+    pub fn probe_peer(&self, peer: &Peer, deadline_ms: u32) -> Result<u64, String> {
+        let began_us = self.shared.clock.monotonic_us();
+        let deadline_us = began_us + u64::from(deadline_ms) * 1000;
+        match PeerConnection::open(&*self.shared, peer, deadline_us) {
+            Ok(_) | Err(PeerError::Refused { .. }) => {
+                Ok(self.shared.clock.monotonic_us() - began_us)
+            }
+            Err(error) => Err(error.to_string()),
+        }
     }
 }
 
