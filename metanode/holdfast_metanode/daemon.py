@@ -43,6 +43,7 @@ from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.flash_marks import log_flash_marks
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.cluster.member_health import MemberHealth
 from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
 from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
 from holdfast_metanode.cluster.survey import Survey
@@ -143,6 +144,7 @@ class Metanode:
             lambda: tenant_share_bytes(self._store, self._machine, config),
         )
         self._requests = RequestMetrics()
+        self._health = MemberHealth()
         self._refusals = Aggregator(self._clock)
         self._audit_writer: AuditWriter | None = None
         self._key_uses = KeyUses(self._clock)
@@ -311,6 +313,8 @@ class Metanode:
             scheduler=OperationScheduler(self._clock, config.qos.operations_in_flight),
             refusals=self._refusals,
             node_ca=self._node_ca,
+            vitals=self._driver.vitals,
+            health=self._health,
         )
 
     def _serve_metrics(
@@ -345,7 +349,7 @@ class Metanode:
         ]  # fmt: skip
         if not self._host.role_status.leads or not able:
             return
-        new_leader = max(able, key=lambda found: found.matched)
+        new_leader = max(able, key=lambda it: (it.member_id not in self._health.sick, it.matched))
         with suppress(HoldfastError, TimeoutError):
             async with asyncio.timeout(_HAND_OVER_S):
                 await self._proposer.transfer_leader(new_leader.member_id)

@@ -261,8 +261,10 @@ def test_every_series_that_the_alerts_select_exists(query):
         re.findall(r"^ *expr: (.*)$", (FOLDER / "alerts.yml").read_text(), re.MULTILINE)
     )
     selectors = set(re.findall(r"\bholdfast_[a-z_]+(?:\{[^}]*\})?", rules))
-    # These need TLS, and several data nodes: see test_process_metrics.py and the scenarios.
+    # These need TLS, several data nodes or a fault: see test_process_metrics.py, test_ailments.py
+    # and the scenarios.
     selectors -= {
+        META + "ailment",
         DATA + "certificate_days_left",
         META + "certificate_days_left",
         META + 'groups_unreadable{redundancy!="single"}',

@@ -403,6 +403,10 @@ class AdminClient(Closing):
         """Transfers Raft leadership to `member`."""
         return list(self._call(methods.TRANSFER_LEADER, _member(member)).members)
 
+    def forget_gateway(self, address: str) -> None:
+        """Ends the report that the gateway at `address` has died. Raises NotFound."""
+        self._call(methods.FORGET_GATEWAY, pb.ForgetGatewayRequest(address=address))
+
     def raise_level(self, level: int) -> pb.StatusReply:
         """Raises the cluster's feature level. It cannot be lowered again."""
         check_integer("level", level, 0, _UINT32_MAX)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -72,7 +73,7 @@ class GatewayClient:
 
     def announce(self, announcement: pb.GatewayAnnouncement) -> pb.GatewayList:
         """Renews this gateway's lease, and returns the running gateways of its protocol."""
-        request = pb.GatewayAnnouncement(version=VERSION)
+        request = pb.GatewayAnnouncement(version=VERSION, unix_ms=time.time_ns() // 1_000_000)
         request.MergeFrom(announcement)
         if request.jobs:
             with suppress(InvalidArgument):  # Too many jobs must not cost the gateway its lease.

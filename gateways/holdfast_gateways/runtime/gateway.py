@@ -110,4 +110,5 @@ class Gateway(ABC):
         announcer, client = self.announcer, self.connect_as_gateway(DEADLINE_S)
         announcer.jobs = self.jobs
         announcer.begin(client, address, self.config.listener.has_tls)
-        self.run_job(announcer, 2 * DEADLINE_S if announcer.is_required else 1.0)
+        # A gateway that stops without leaving the list is reported as dead.
+        self.run_job(announcer, 2 * DEADLINE_S if announcer.is_required else DEADLINE_S)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import structlog
 
-from holdfast_kvstore.errors import NotLeader, StorageFull
+from holdfast_kvstore.errors import NotLeader, StorageFull, Unavailable
 from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
@@ -17,7 +17,9 @@ from holdfast_metanode.cluster.activity import ActivityHistory
 from holdfast_metanode.cluster.cache_statistics import CacheStatistics
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
+from holdfast_metanode.cluster.gateway_roster import GatewayRoster
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.cluster.member_health import MemberHealth
 from holdfast_metanode.cluster.missed_writes import MissedWriteCounts
 from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
@@ -30,6 +32,7 @@ from holdfast_metanode.qos.scheduler import OperationScheduler
 from holdfast_metanode.raft.host import RaftHost
 from holdfast_metanode.raft.peers import PeerAddresses
 from holdfast_metanode.raft.proposer import Proposer
+from holdfast_metanode.raft.vitals import VitalsMeter
 from holdfast_metanode.state.accounting.limits import default_share
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Store
@@ -46,7 +49,7 @@ _STORE_OVERDRAWN_SHARE = 0.9
 _AILMENTS_NAMED_MAX = 3
 _AILMENTS_MAX = 100
 """The most subjects of one check that get a series of the metric `ailment`."""
-_LEADER_CHECKS = ("rebuild",)
+_LEADER_CHECKS = ("rebuild", "scan")
 """The checks that only the leader runs, besides those that report ailments."""
 
 
@@ -168,6 +171,9 @@ class MemberContext:
     activity: ActivityHistory = field(default_factory=ActivityHistory, kw_only=True)
     cache: CacheStatistics = field(default_factory=CacheStatistics, kw_only=True)
     gateways: GatewayRegistry = field(default_factory=GatewayRegistry, kw_only=True)
+    roster: GatewayRoster = field(default_factory=GatewayRoster, kw_only=True)
+    vitals: VitalsMeter = field(default_factory=VitalsMeter, kw_only=True)
+    health: MemberHealth = field(default_factory=MemberHealth, kw_only=True)
     leadership: Leadership
     reports: NodeReports = field(default_factory=NodeReports, kw_only=True)
     missed_writes: MissedWriteCounts = field(default_factory=MissedWriteCounts, kw_only=True)
@@ -220,6 +226,12 @@ class MemberContext:
         """`host:port` of the leader, if one is known."""
         leader = self.host.role_status.leader
         return None if leader is None else self.peer_addresses.address_of(leader)
+
+    def require_healthy(self) -> None:
+        """Raises Unavailable if this member is sick and callers are better served by another."""
+        own_id = self.config.member.id
+        if own_id in self.health.sick and self.health.healthy and not self.leads():
+            raise Unavailable(f"metadata node {own_id} is sick: ask another one")
 
     def require_leader(self) -> None:
         """Raises NotLeader unless this member leads. It also resets the failure detector for a new

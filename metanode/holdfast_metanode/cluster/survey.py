@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from holdfast_kvstore.errors import HoldfastError
+from holdfast_kvstore.errors import HoldfastError, Unavailable
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.repair import RepairNeededError
@@ -23,9 +24,22 @@ async def ask(
 ) -> MemberReport:
     """Fetches a member's report, passes it to `LogGuard` and returns it. Raises HoldfastError."""
     request = member.host.guard.report(member_id)
+    request.vitals.CopyFrom(member.vitals.read())
     report = await channels.call(address, _METHOD, request, MemberReport, _CALL_DEADLINE_S)
-    member.host.guard.hear(report)
+    hear(member, report)
+    # A member that has just started may be elected next, so it takes anyone's roster.
+    leader = member.host.role_status.leader
+    if report.id == leader or (leader is None and not member.roster.known):
+        member.roster.copy_from(report.gateways)
     return report
+
+
+def hear(member: MemberContext, report: MemberReport) -> None:
+    """Takes in a member's report, which came as a request or as a response."""
+    member.host.guard.hear(report)
+    if report.id in member.host.status.configuration.voters:
+        vitals = report.vitals if report.HasField("vitals") and not report.waits_for else None
+        member.health.hear(report.id, vitals, member.clock.monotonic_ms())
 
 
 class Survey:
@@ -63,8 +77,12 @@ class Survey:
 
     async def _ask(self, member_id: int) -> MemberReport:
         if (address := self._member.peer_addresses.address_of(member_id)) is not None:
-            with suppress(HoldfastError):  # The peer is down.
+            try:
                 return await ask(self._member, self._channels, address, member_id)
+            except HoldfastError as error:
+                # A peer that is down refuses the connection, and one that hangs lets it time out.
+                if isinstance(error, Unavailable) and error.reason is not Reason.UNREACHED:
+                    self._member.health.note_timeout(member_id, self._member.clock.monotonic_ms())
         return MemberReport()
 
     async def _store_record(self) -> None:

@@ -6,13 +6,20 @@ import asyncio
 import time
 
 from holdfast_kvstore.cluster.sites import ABSENCE_MS, READ_LEASE_MS
-from holdfast_metanode.cluster.context import MemberContext
+from holdfast_kvstore.errors import Unavailable
+from holdfast_metanode.cluster.context import Ailment, MemberContext
+from holdfast_metanode.cluster.site_relay import Relay
 from holdfast_metanode.commands.sites.purges import ended_sharings
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.sites.gate import newer_homes
 from holdfast_metanode.state.sites.held_space import HeldSpace
-from holdfast_metanode.state.sites.records import heartbeat_at_ms, read_leases
+from holdfast_metanode.state.sites.records import (
+    find_local_site,
+    heartbeat_at_ms,
+    peers,
+    read_leases,
+)
 from holdfast_metanode.state.sites.revisions import lagging_replicas
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import sites_pb2 as pb
@@ -24,6 +31,8 @@ _NAMED_MAX = 20
 _SURVEY_S = 2.0
 _MEASURED_LAG_MS = 5_000
 """Once a replica lags by this much, the home measures the space that it keeps for the replica."""
+_DOWN_SURVEYS = 5
+"""A site is reported once its link was down in this many surveys in a row."""
 
 
 class SiteJobs:
@@ -33,6 +42,8 @@ class SiteJobs:
         self._member = member
         self._seen_at_ms: dict[int, int] = {}
         """When this member first saw each recalled read lease, by the lease's serial number."""
+        self._relay = Relay()
+        self._down_surveys: dict[str, int] = {}
 
     async def run(self) -> None:
         repeat, leads = self._member.jobs.repeat, self._member.leads
@@ -44,6 +55,27 @@ class SiteJobs:
             tasks.create_task(repeat("find_two_homes", self._report_two_homes, _TWO_HOMES_S))
             tasks.create_task(repeat("end_sharings", self._end_sharings, _SURVEY_S, when=leads))
             tasks.create_task(repeat("measure_held_space", self._measure_held_space, _SURVEY_S))
+            tasks.create_task(repeat("watch_sites", self._report_down_sites, _SURVEY_S))
+
+    async def _report_down_sites(self) -> None:
+        """Reports the paired sites that the gateway does not reach. Followers count failures too,
+        so that a new leader goes on reporting them."""
+        with self._member.machine.view() as view:
+            local, names = find_local_site(view.reader), [it.info.name for it in peers(view.reader)]
+        try:
+            links = await self._relay.links(local) if local and names else {}
+            why = {name: it.problem for name, it in links.items() if not it.is_up}
+            cause = "unreachable"
+        except Unavailable as error:
+            cause, why = "own_gateway_down", dict.fromkeys(names, error.message)
+        self._down_surveys = {it: self._down_surveys.get(it, 0) + 1 for it in names if it in why}
+        ailments = [
+            Ailment(f"site {name}", cause, f"site {name} is not reachable: {why[name]}")
+            for name, count in self._down_surveys.items()
+            if count >= _DOWN_SURVEYS and self._member.leads()
+        ]
+        advice = "check both sites' gateways and the network, or run `holdfast site remove`"
+        self._member.problems.report_each("site_down", ailments, advice, is_urgent=True)
 
     async def _expire_leases(self) -> float:
         """Removes the recalled read leases of sites that do not release them.

@@ -12,6 +12,7 @@ from queue import SimpleQueue
 import structlog
 
 from holdfast_metanode.raft.host import RaftHost
+from holdfast_metanode.raft.vitals import VitalsMeter
 
 _LOG = structlog.get_logger("raft")
 
@@ -23,6 +24,7 @@ class HostDriver:
 
     def __init__(self, fatal: Callable[[BaseException], None]) -> None:
         self._fatal = fatal
+        self.vitals = VitalsMeter()
         self._loop = asyncio.get_running_loop()
         self._context = Context()
         """An empty context, so that a turn inherits no variables from the call that woke it."""
@@ -91,7 +93,7 @@ class HostDriver:
     def _sync(self) -> None:
         while (work := self._work.get()) is not None:
             try:
-                work()
+                self.vitals.time_sync(work)
             except BaseException as error:
                 self._call_from_thread(self._fail, error)
             else:

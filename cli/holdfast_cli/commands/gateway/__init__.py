@@ -15,6 +15,7 @@ import typer
 from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast_cli.commands.gateway.shared import with_shared_options
 from holdfast_cli.connection import connection_of
+from holdfast_cli.output.console import say
 from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_kvstore.settings.option_parsers import time_option
@@ -42,3 +43,17 @@ def gateway_token(
     """
     secret = load_secret(connection_of(context).required("secret"))
     print(GATEWAY_TOKEN.issue(secret, int(time.time()), expires_in))
+
+
+@app.command("forget")
+def forget_gateway(
+    context: typer.Context,
+    address: Annotated[str, typer.Argument(help="Its HOST:PORT, as `holdfast status` names it.")],
+) -> None:
+    """Stop reporting a gateway that has died and will not be replaced.
+
+    Example: [bold]holdfast gateway forget gateway-2:7320[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.forget_gateway(address)
+    say(f"the gateway at {address} is no longer expected to run")

@@ -57,6 +57,8 @@ _LOG = structlog.get_logger("services")
 _TENANT_SERVICES = ("Tenancy", "Namespace", "Sites", "Streams", "Triggers", "TenantAudit", "Roles")
 _GATED_SERVICES = frozenset((*_TENANT_SERVICES, "TokenExchange", "SiteLink"))
 """The services that answer from tenants' keys and data, and therefore pass the `TenantGate`."""
+_AT_ANY_MEMBER = _GATED_SERVICES | {"Gateway", "Membership"}
+"""The services whose callers turn to another member if this one refuses."""
 _FOR_MEMBERS = ("Raft", "Members", "Clocks")
 _FOR_MIGRATION = ("Admin/Status", "Admin/RemoveMember")
 """All that an operator can call before the migration, which a lost member would hold up."""
@@ -231,6 +233,8 @@ class Dispatcher:
                 f"the request to {route.path} has {len(body)} bytes, the limit is "
                 f"{REQUEST_BYTES_MAX}"
             )
+        if route.service in _AT_ANY_MEMBER:
+            self._member.require_healthy()
         if route.service in _GATED_SERVICES:
             self._migration.check(is_tenant=True)
             self._gate.check()

@@ -7,6 +7,7 @@ from typing import Any
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.survey import hear
 from holdfast_metanode.raft.guard import has_entries
 from holdfast_proto import members_pb2 as pb
 from holdfast_proto.members_pb2_grpc import MembersServicer
@@ -20,12 +21,15 @@ class MembersService(MembersServicer):
 
     @not_audited
     async def Survey(self, request: pb.MemberReport, context: Any) -> pb.MemberReport:
-        guard = self._member.host.guard
-        with self._member.machine.view() as view:
+        member = self._member
+        with member.machine.view() as view:
             if view.is_former_member(request.id):
                 raise FailedPrecondition(f"member {request.id} was removed")
-        guard.hear(request)
-        return guard.report(request.id)
+        hear(member, request)
+        report = member.host.guard.report(request.id)
+        report.vitals.CopyFrom(member.vitals.read())
+        report.gateways.extend(member.roster.known.values())
+        return report
 
     @audited()
     async def Bootstrap(self, request: pb.BootstrapRequest, context: Any) -> pb.BootstrapReply:

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, Int32Array
 from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
+from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import api_keys
@@ -411,6 +411,15 @@ class AdminService(AdminServicer):
         self._member.require_leader()
         await transfer_leader(self._member, request.id)
         return meta.MemberReply(members=member_statuses(self._member))
+
+    @audited("address")
+    async def ForgetGateway(
+        self, request: meta.ForgetGatewayRequest, context: Any
+    ) -> meta.ForgetGatewayReply:
+        self._member.require_leader()
+        if not self._member.roster.retire(request.address):
+            raise NotFound("no gateway is known at that address: use the one in `holdfast status`")
+        return meta.ForgetGatewayReply()
 
     @audited("level")
     async def RaiseLevel(self, request: meta.RaiseLevelRequest, context: Any) -> meta.StatusReply:

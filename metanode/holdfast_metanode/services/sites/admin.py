@@ -15,9 +15,9 @@ from holdfast_kvstore.settings.addresses import split_address
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.site_relay import Relay
 from holdfast_metanode.commands.sites.peers import LABELS_MAX, check_new_peer
 from holdfast_metanode.services.sites import policies
-from holdfast_metanode.services.sites.calls import Relay
 from holdfast_metanode.services.sites.status import sharing_status
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.sites import records

@@ -1,14 +1,10 @@
-"""Relays calls between sites, checks transfers, and translates the ids of volumes."""
+"""Checks transfers between sites, and translates the ids of volumes."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-import grpc
-import grpc.aio
-
-from holdfast_kvstore.cluster.sites import LINK_OPTIONS, checked_reply, link_credentials
-from holdfast_kvstore.errors import Busy, InvalidArgument, PermissionDenied, Unavailable
+from holdfast_kvstore.errors import InvalidArgument, PermissionDenied
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, WRITE_SECRET_BYTES
 from holdfast_metanode.state.access import Caller
@@ -28,9 +24,6 @@ NAMESPACE_CALLS = {
 CHANGES = ("write", "update", "snapshot", "rollback", "delete_snapshot")
 _TRANSFER_BYTES_MAX = 16 << 20
 _KEY_BYTES = {"fetch": SLICE_ID_BYTES + 2, "push": WRITE_SECRET_BYTES + 1}
-_DEADLINE_S = 1.9
-"""The deadline of a relayed call. It is shorter than a client's deadline, so that the client gets
-this node's error instead of its own timeout."""
 
 
 def check_transfer(caller: Caller, call: pb.SiteCall, size_classes: int) -> None:
@@ -70,38 +63,3 @@ def translate_reply(reply: pb.SiteReply, translate: Callable[[int], int]) -> Non
     for record in (reply.volume, *reply.page.volumes):
         if record.id:
             record.id = translate(record.id)
-
-
-class Relay:
-    """Calls from a metadata node to its own site gateway.
-
-    Both ends identify themselves with the site's certificate.
-    """
-
-    def __init__(self) -> None:
-        self._address = ""
-        self._channel: grpc.aio.Channel | None = None
-
-    async def call(self, local: pb.LocalSite, call: pb.SiteCall) -> pb.SiteReply:
-        """Raises the call's error, or Unavailable if the gateway does not respond."""
-        info = local.info
-        if self._channel is None or self._address != info.address:
-            credentials = link_credentials(info, local.private_key, info.certificate)
-            self._channel = grpc.aio.secure_channel(info.address, credentials, LINK_OPTIONS)
-            self._address = info.address
-        method = self._channel.unary_unary(
-            "/holdfast.v1.SiteGateway/Relay", pb.SiteCall.SerializeToString, pb.SiteReply.FromString
-        )
-        try:
-            return checked_reply(await method(call, timeout=_DEADLINE_S))
-        except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
-                raise Busy("the site gateway has too many calls in progress") from None
-            raise Unavailable(
-                f"the gateway of site {info.name!r} at {info.address} did not respond "
-                f"({error.code().name}): is `holdfast gateway site` running?"
-            ) from None
-
-    async def links(self, local: pb.LocalSite) -> dict[str, pb.LinkStatus]:
-        """Returns the gateway's view of each peer."""
-        return dict((await self.call(local, pb.SiteCall(status=True))).links)

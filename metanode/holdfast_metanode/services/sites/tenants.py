@@ -21,13 +21,13 @@ from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, STANDARD_CLASSES
 from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.site_relay import Relay
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
 from holdfast_metanode.services.calls.redaction import redact_listed, redact_volume
 from holdfast_metanode.services.sites.calls import (
     CHANGES,
     NAMESPACE_CALLS,
-    Relay,
     check_transfer,
     translate_call,
     translate_reply,

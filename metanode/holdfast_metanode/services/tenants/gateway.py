@@ -68,6 +68,7 @@ class GatewayService(GatewayServicer):
         member.require_leader()
         now_ms = member.clock.monotonic_ms()
         member.gateways.announce(request, now_ms)
+        member.roster.hear(request, member.clock.unix_ms())
         return member.gateways.live(request.protocol, now_ms, member.leadership.since_ms)
 
     @not_audited
