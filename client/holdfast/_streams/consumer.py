@@ -8,7 +8,7 @@ from time import monotonic
 
 from holdfast._streams.streams import Streams
 from holdfast._streams.values import Fetched
-from holdfast.errors import FailedPrecondition, HoldfastError, InvalidArgument, NotFound
+from holdfast.errors import Corrupt, FailedPrecondition, HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.limits import FETCH_WAIT_MS_MAX
@@ -94,11 +94,15 @@ class Consumer:
         if max_records is not None:
             check_integer("max_records", max_records, 1, 2**63 - 1)
         records, nbytes = [], 0
-        for record in self._next(wait_s):
-            records.append(record)
-            nbytes += size_of(record)
-            if len(records) == max_records or nbytes > _DECODED_BYTES:
-                break
+        try:
+            for record in self._next(wait_s):
+                records.append(record)
+                nbytes += size_of(record)
+                if len(records) == max_records or nbytes > _DECODED_BYTES:
+                    break
+        except Corrupt:
+            if not records:  # Otherwise a later poll raises, once these have been delivered.
+                raise
         for record in records:
             self._pass(record)
         return records

@@ -138,7 +138,7 @@ class Reader:
 
 
 class StreamingReader(Reader):
-    """Reads a Produce request of `size` bytes as it arrives, keeping up to `room` bytes of batches.
+    """Reads a request of `size` bytes as it arrives, keeping up to `room` bytes of batches.
 
     A batch that does not fit is discarded, and the request has the batch's length in its place.
     """
@@ -156,7 +156,7 @@ class StreamingReader(Reader):
         await self._fill(_WINDOW_BYTES)
         client_id, fields = self._header(key, version)
         request = await self._structure(fields)
-        await self._discard(len(self._view) - self._at + self._unread)
+        await self.discard(len(self._view) - self._at + self._unread)
         return client_id, request
 
     async def _structure(self, fields: tuple[Field, ...]) -> Request:
@@ -178,13 +178,14 @@ class StreamingReader(Reader):
 
     async def _batch(self, length: int) -> memoryview | int:
         if length > min(self._room, BATCH_BYTES_MAX):
-            await self._discard(length)
+            await self.discard(length)
             return length
         self._room -= length
         await self._fill(length)
         return memoryview(bytes(self._take(length)))
 
-    async def _discard(self, length: int) -> None:
+    async def discard(self, length: int) -> None:
+        """Reads `length` bytes of the frame without keeping them."""
         for start in range(0, length, _WINDOW_BYTES):
             await self._fill(count := min(length - start, _WINDOW_BYTES))
             self._take(count)

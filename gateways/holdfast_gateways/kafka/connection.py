@@ -19,7 +19,7 @@ from holdfast_gateways.kafka.apis import APIS, PRODUCE, SASL_AUTHENTICATE, Api, 
 from holdfast_gateways.kafka.apis.commits import OFFSET_COMMIT, MergedCommits
 from holdfast_gateways.kafka.byte_stream import Stream
 from holdfast_gateways.kafka.codec import Buffer, MalformedError, Request, Response
-from holdfast_gateways.kafka.errors import FAILURES
+from holdfast_gateways.kafka.errors import FAILURES, KafkaError
 from holdfast_gateways.kafka.session import Broker, Call, Session
 from holdfast_gateways.runtime.call_slots import Reservation
 from holdfast_gateways.runtime.refusals import Refusal
@@ -32,9 +32,8 @@ _LINGER_S = 0.5
 _IDLE_S = 600.0
 _POLL_S = 0.05
 _PIPELINED_MAX = 256
-_PRODUCE_BYTES_MAX = 100 << 20
-"""Kafka's size limit for a request. A Produce request between `Api.bytes_max` and this size is
-still read, but the batches that do not fit are dropped."""
+_STREAMED = (PRODUCE, OFFSET_COMMIT)
+"""These are parsed even beyond `Api.bytes_max`, because their errors are given by partition."""
 _ITEMS_MAX = 16_384
 _MERGED_ITEMS_MAX = 1024
 _ITEM_BYTES = 512
@@ -173,9 +172,10 @@ class Connection(Stream):
             raise MalformedError("the client did not log in: set its SASL mechanism to PLAIN")
         if version not in api.versions and key != codec.API_VERSIONS:
             raise MalformedError(f"version {version} of {api.name} is not supported")
-        bytes_max = _PRODUCE_BYTES_MAX if key == PRODUCE else api.bytes_max
-        if not _HEAD.size - 4 <= size <= bytes_max:
-            raise MalformedError(f"{api.name} has {size} bytes, and at most {bytes_max} fit")
+        # A client resends its request after a reset, so one that is too large gets an error.
+        can_refuse = key in _STREAMED or (api.has_error_code and not api.is_open)
+        if size < _HEAD.size - 4 or (size > api.bytes_max and not can_refuse):
+            raise MalformedError(f"{api.name} has {size} bytes, and at most {api.bytes_max} fit")
         return api
 
     async def _dispatch(self, exchange: _Exchange) -> None:
@@ -187,7 +187,12 @@ class Connection(Stream):
         reader: codec.Reader
         if size < exchange.size:
             reader = codec.StreamingReader(self.read, unread, size, items_max)
-            client_id, request = await reader.receive(api.key, exchange.version)
+            if api.key in _STREAMED:
+                client_id, request = await reader.receive(api.key, exchange.version)
+            else:
+                await reader.discard(unread)
+                client_id, request = "", Request()
+            request.is_too_large = True
         else:
             await self.fill(frame := uncleared(unread))
             reader = codec.Reader(frame, items_max)
@@ -198,7 +203,7 @@ class Connection(Stream):
         exchange.memory.resize(size + (items_max - reader.items_left + 4) * _ITEM_BYTES)
         if api.key != PRODUCE and self._responses:
             await asyncio.wait([self._responses[-1]])
-        if api.key == OFFSET_COMMIT and self.peek():
+        if api.key == OFFSET_COMMIT and size == exchange.size and self.peek():
             request = self._merge_commits(exchange, request)
         self._begin(exchange, client_id, request)
 
@@ -299,6 +304,9 @@ def _renumbered(frame: bytes, correlation_id: int) -> bytes:
 async def _handle(api: Api, call: Call, request: Request) -> Response | None:
     if hasattr(request, "is_too_new"):
         return {**await api_versions(call, request), "error_code": ErrorCode.unsupported_version}
+    if hasattr(request, "is_too_large") and api.has_error_code:
+        text = f"a {api.name} request may have at most {api.bytes_max} bytes"
+        return call.failed(KafkaError(ErrorCode.message_too_large, text))
     # Wait until the tenant is within its memory budget. Produce must not wait, because its batches
     # could then overtake one another.
     if not api.is_open and api.key != PRODUCE:

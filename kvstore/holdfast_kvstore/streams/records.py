@@ -13,7 +13,13 @@ from holdfast_kvstore.errors import Corrupt, InvalidArgument
 from holdfast_kvstore.streams import batches
 from holdfast_kvstore.streams.batches import HEADER, Data
 from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX
-from holdfast_native import RecordsError, compress_records, decompress_records, read_record
+from holdfast_native import (
+    RecordsError,
+    RecordsTooLargeError,
+    compress_records,
+    decompress_records,
+    read_record,
+)
 
 _SEARCHED_RECORDS_MAX = 65_536
 _SEARCHED_BYTES_MAX = 16 << 20
@@ -83,13 +89,22 @@ def decode_batches(
 ) -> Iterator[Record]:
     """Yields the records of batches that lie end to end.
 
-    Raises Corrupt, also for a batch that expands to more than `expanded_bytes_max`.
+    Raises Corrupt, also for a batch that expands to more than `expanded_bytes_max`. Then
+    `details["next_offset"]` is the offset after that batch.
     """
     view = memoryview(data)
     for start, end, _ in batches.frames(view):
         try:
-            batches.header_of(view[start:end])
+            header = batches.header_of(view[start:end])
             yield from _records(view[start:end], expanded_bytes_max, partition)
+        except RecordsTooLargeError as error:
+            where = "" if partition is None else f" of partition {partition}"
+            after = header.offset + header.last_offset_delta + 1
+            raise Corrupt(
+                f"the record batch at offset {header.offset}{where} is not valid: {error}. To "
+                f"continue without it, read from offset {after}, or commit that for the group",
+                next_offset=str(after),
+            ) from None
         except (InvalidArgument, RecordsError) as error:
             offset = int.from_bytes(view[start : start + 8])
             raise Corrupt(f"the record batch at offset {offset} is not valid: {error}") from None

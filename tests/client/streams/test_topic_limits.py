@@ -6,6 +6,7 @@ import pytest
 
 import holdfast
 from holdfast import Record
+from holdfast._streams import inspecting
 from holdfast_kvstore.streams import limits
 from holdfast_metanode.state.streams.producers import EXPIRY_MS
 from tests.support.streams.batches import batch, reasons, values
@@ -44,6 +45,23 @@ def test_readers_expand_only_the_batches_that_they_return(world):
         assert record.offset == 0 and peak < 100 << 20
     polls = [[it.offset for it in consumer.poll(0)] for _ in range(3)]
     assert polls == [[1, 2, 3], [4, 5, 6], [7]]
+
+
+@pytest.mark.full
+def test_a_stored_batch_that_expands_too_far_hides_no_other_record(world, monkeypatch):
+    """Release 0.4.0 accepted such batches."""
+    topic, huge = world.topic(), expanding(*range(6))
+    with pytest.raises(holdfast.InvalidArgument, match="expand to more than 128 MiB"):
+        raise world.streams.append([("t", 0, huge)])[0]
+    with monkeypatch.context() as patch:
+        patch.setattr(inspecting, "EXPANDED_BYTES_MAX", 256 << 20)
+        world.streams.append([("t", 0, it) for it in (batch(b"before"), huge, batch(b"after"))])
+    consumer = topic.consumer()
+    assert values(consumer.poll(0)) == [b"before"]
+    with pytest.raises(holdfast.Corrupt, match="read from offset 7") as raised:
+        consumer.poll(0)
+    consumer.seek(0, int(raised.value.details["next_offset"]))
+    assert values(consumer.poll(0)) == values(topic.read(0, 7)) == [b"after"]
 
 
 def test_a_consumer_neither_skips_nor_commits_in_a_topic_that_was_created_again(world):

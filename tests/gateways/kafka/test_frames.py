@@ -1,9 +1,11 @@
-"""Frames that are not read like the others: bare SASL tokens, and very large Produce requests."""
+"""Frames that are not read like the others: bare SASL tokens, and very large requests."""
 
+import struct
 import tracemalloc
 from dataclasses import replace
 
 import pytest
+from confluent_kafka import KafkaException, TopicPartition
 from kio.schema.errors import ErrorCode
 from kio.schema.produce.v7.request import PartitionProduceData
 from kio.schema.sasl_handshake.v0.request import SaslHandshakeRequest
@@ -48,7 +50,7 @@ def request_of(topic, batches):
 
 
 @pytest.mark.variations
-@pytest.mark.parametrize("mebibytes", [2, 10, 20, 99])
+@pytest.mark.parametrize("mebibytes", [2, 10, 20, 101])
 def test_an_oversized_batch_is_refused_without_being_kept(gateway, key, topic, mebibytes):
     data = frame(request_of(topic, [batch(), batch(bytes(mebibytes << 20)), batch()]))
     with Wire(gateway.address, key.id, key.secret) as wire:
@@ -75,5 +77,34 @@ def test_valid_batches_beyond_the_limit_of_a_request_can_be_retried(gateway, key
 
 
 def test_an_oversized_record_fails_in_librdkafka(kafka, topic):
-    (error,) = kafka.produce(topic, [bytes(20 << 20)], message_max_bytes=64 << 20)
+    (error,) = kafka.produce(topic, [bytes(101 << 20)], message_max_bytes=200 << 20)
     assert error.name() == "MSG_SIZE_TOO_LARGE"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("codec", ["zstd", "gzip", "lz4", "snappy"])
+def test_a_batch_that_expands_too_far_fails_in_librdkafka(kafka, library, topic, codec):
+    library.topic(topic).configure(max_batch_bytes=8 << 20)
+    settings = {"message_max_bytes": 200 << 20, "compression_codec": codec}
+    (error,) = kafka.produce(topic, [bytes(129 << 20)], **settings)
+    assert error.name() == "MSG_SIZE_TOO_LARGE"
+    assert kafka.produce(topic, [b"next"], **settings) == [None]
+    assert [it.value for it in library.topic(topic).read(0)] == [b"next"]
+
+
+def test_an_oversized_commit_fails_in_librdkafka(kafka, library, topic):
+    library.topic(wide := f"{topic}.wide", create=True, partitions=300)
+    offsets = [TopicPartition(wide, number, 1, "m" * 4000) for number in range(300)]
+    consumer = kafka.consumer(topic)
+    with pytest.raises(KafkaException, match="INVALID_COMMIT_OFFSET_SIZE"):
+        consumer.commit(offsets=offsets, asynchronous=False)
+    assert not library.streams.committed(topic, wide)
+    assert not consumer.commit(offsets=offsets[:1], asynchronous=False)[0].error
+    library.delete_topic(wide)
+
+
+@pytest.mark.parametrize(("api", "version"), [(11, 5), (14, 3)], ids=["JoinGroup", "SyncGroup"])
+def test_an_oversized_group_request_gets_an_error_and_keeps_its_connection(wire, api, version):
+    wire.sendall(struct.pack(">ihhi", 8 + (5 << 20), api, version, 7) + bytes(5 << 20))
+    assert wire.response(api, version).error_code == ErrorCode.message_too_large
+    assert wire.call(ALL_TOPICS).brokers

@@ -156,7 +156,7 @@ def test_malformed_frames_close_only_their_connection(gateway, key, wire, topic)
         head(99, 0, 7),
     ]
     after_login = [
-        head(2**31 - 1, 0, 7),
+        head(2**31 - 1, 3, 7),
         head(100, 0, 2),
         head(100, 999, 0),
         metadata(struct.pack(">i", 2**31 - 1)),

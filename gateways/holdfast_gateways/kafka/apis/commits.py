@@ -6,6 +6,8 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from kio.schema.errors import ErrorCode
+
 from holdfast import Cluster
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound, QuotaExceeded
 from holdfast_gateways.kafka import membership
@@ -33,6 +35,8 @@ async def commit(call: Call, request: Request) -> Response:
     if call.version == 0:  # A request of version 0 names no member.
         request.generation_id_or_member_epoch, request.member_id = -1, ""
     try:
+        if hasattr(request, "is_too_large"):
+            raise KafkaError(ErrorCode.invalid_commit_offset_size)
         await _check_member(call, request)
         errors = await call.run(lambda cluster: _store(cluster, name, offsets))
         if request.member_id and any(isinstance(it, QuotaExceeded) for it in errors.values()):
