@@ -38,6 +38,7 @@ from holdfast_metanode.cluster.clock_watch import ClockWatch
 from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext, tenant_share_bytes
 from holdfast_metanode.cluster.demand_exchange import exchange_demand
+from holdfast_metanode.cluster.disk_room import check_disks, naming_full_disk
 from holdfast_metanode.cluster.enrollment import Enrollment, configured_peers
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.flash_marks import log_flash_marks
@@ -142,6 +143,7 @@ class Metanode:
             self._clock,
             deadline_ms,
             lambda: tenant_share_bytes(self._store, self._machine, config),
+            lambda: check_disks(config, self._health),
         )
         self._requests = RequestMetrics()
         self._health = MemberHealth()
@@ -480,7 +482,8 @@ def run(config: MetanodeConfig) -> int:
     # The thread that syncs the Raft log must not wait long for the GIL.
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     try:
-        uvloop.run(serve(config))
+        with naming_full_disk(config.member.data):
+            uvloop.run(serve(config))
     except ConfigInvalid as error:
         print(f"holdfast metanode: {printable(error.message)}", file=sys.stderr)
         return 2

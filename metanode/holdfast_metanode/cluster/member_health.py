@@ -38,9 +38,12 @@ class MemberHealth:
         self._judged_at_ms = self._pause_ms = 0
         self._hands_over_from_ms = -math.inf
         self.sick: dict[int, str] = {}
-        """By member id, the cause: `paused`, `disk_slow`, `disk_hung` or `unresponsive`."""
+        """By member id, the cause: `paused`, `unresponsive`, `disk_slow`, `_hung` or `_full`."""
         self.healthy: set[int] = set()
         """The voters that report vitals, and are under no suspicion."""
+        self.full: set[int] = set()
+        """The voters that report a full disk, out of `voter_count`."""
+        self.voter_count = 0
 
     def hear(self, member_id: int, vitals: Vitals | None, now_ms: int) -> None:
         """Notes a report. That of an older release has no vitals."""
@@ -55,12 +58,15 @@ class MemberHealth:
         since_ms, before = now_ms - _FRESH_MS, self._suspicions
         heard = {it: vitals for it, (vitals, at_ms) in self._heard.items() if at_ms > since_ms}
         known = {it: vitals for it in voters if (vitals := heard.get(it)) is not None}
-        self._suspicions = {}
+        self.full = {it for it, vitals in known.items() if vitals.is_disk_full}
+        self._suspicions, self.voter_count = {}, len(voters)
         for voter in voters:
             is_silent = voter not in heard and self._timed_out_at_ms.get(voter, since_ms) > since_ms
             cause = "unresponsive" if is_silent else _cause_of(voter, known)
             found = before.get(voter, _Suspicion())
             found.score_ms = min(found.score_ms + (step_ms if cause else -step_ms), _PERSISTENCE_MS)
+            if voter in self.full:  # This needs no comparison, and does not pass by itself.
+                cause, found.score_ms = "disk_full", _PERSISTENCE_MS
             found.cause = cause or found.cause
             found.is_sick |= found.score_ms == _PERSISTENCE_MS
             if found.score_ms > 0:

@@ -13,6 +13,7 @@ from holdfast_metanode.cluster.gateway_roster import ROUND_S
 from holdfast_metanode.cluster.rollback import report_rollback
 from holdfast_metanode.controller.member_watch import MemberWatch
 from holdfast_metanode.raft.vitals import TICK_S
+from holdfast_metanode.store.free_space import lack_of_space
 from holdfast_proto.jobs_pb2 import JobReport
 
 _INTERVAL_S = 1.0
@@ -53,6 +54,9 @@ async def _look(member: MemberContext) -> None:
     report_rollback(member)
     _report_jobs(member)
     free_bytes = (await asyncio.to_thread(shutil.disk_usage, member.config.member.data)).free
+    member.vitals.is_disk_full = bool(
+        await asyncio.to_thread(lack_of_space, member.config.member.data)
+    )
     if free_bytes < (needed := reserve_bytes(member) // 2):
         found = (
             f"the disk of member {member.config.member.id} has {free_bytes >> 20} MiB free, and "

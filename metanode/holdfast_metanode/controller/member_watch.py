@@ -5,6 +5,7 @@ from __future__ import annotations
 import structlog
 
 from holdfast_metanode.cluster.context import Ailment, MemberContext
+from holdfast_metanode.store.free_space import REMEDY
 
 _LOG = structlog.get_logger("cluster")
 _INTERVAL_S = 1.0
@@ -13,6 +14,7 @@ _TEXT_OF_CAUSE = {
     "paused": "its process stands still for much of the time",
     "disk_slow": "its disk is far slower than those of the others",
     "disk_hung": "its disk does not respond",
+    "disk_full": f"its disk is full: {REMEDY}",
     "unresponsive": "it does not respond, so its disk or its process hangs, or it is cut off",
 }
 _ADVICE = "check its machine, and take no other metadata node down; work goes around it meanwhile"

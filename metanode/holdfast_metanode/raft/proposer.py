@@ -55,7 +55,9 @@ class Proposer:
         clock: ClusterClock,
         deadline_ms: int,
         share_bytes: Callable[[], int],
+        check_disks: Callable[[], None],
     ) -> None:
+        self._check_disks = check_disks
         self._share_bytes = share_bytes
         self._host = host
         self._machine = machine
@@ -103,7 +105,7 @@ class Proposer:
     def stamp_of_writes(self) -> bytes:
         """Returns the serialized fields that `propose` would now add to a `write_files` command.
 
-        Raises Unavailable.
+        Raises Unavailable or StorageFull.
         """
         self._check_running()
         self._clock.require_certain()
@@ -113,6 +115,8 @@ class Proposer:
         return command.SerializeToString()
 
     def _stamp(self, command: records.Command) -> None:
+        if self._host.role_status.leads:
+            self._check_disks()
         command.share_bytes = self._share_bytes()
         command.stamped_at_ms = 0 if self._clock.is_in_doubt else self._clock.unix_ms()
 

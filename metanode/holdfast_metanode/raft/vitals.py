@@ -25,6 +25,7 @@ class VitalsMeter:
         """As in `_pauses`, when each one ended and how long it took."""
         self._sync_began_s: float | None = None
         self._idle_s: float | None = None
+        self.is_disk_full = False
 
     async def tick(self) -> None:
         """Notes how late this call is, which should come every `TICK_S`.
@@ -51,6 +52,7 @@ class VitalsMeter:
         return Vitals(
             paused_share=min(1.0, sum(paused_s) / _WINDOW_S),
             sync_s=max(median_low(synced_s or [0.0]), now_s - (self._sync_began_s or now_s)),
+            is_disk_full=self.is_disk_full,
         )
 
 

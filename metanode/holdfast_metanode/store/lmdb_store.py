@@ -9,6 +9,7 @@ docs/decisions/0007-metadata-node.md has the reasons.
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import threading
@@ -24,6 +25,7 @@ from holdfast_kvstore.runtime.files import sync
 from holdfast_metanode.store import rows
 from holdfast_metanode.store.checkpoints import Checkpoints, seal
 from holdfast_metanode.store.copies import ConfinedDamageError, Copies, Form, describe, sha256_of
+from holdfast_metanode.store.free_space import FREE_BYTES_MIN, lack_of_space
 from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Transaction
 from holdfast_metanode.store.rows import DamageError
 from holdfast_metanode.store.view import View
@@ -220,6 +222,9 @@ class LmdbStore:
             self._copy_to(folder, None)
 
     def take_checkpoint(self) -> Checkpoint:
+        # Its two copies of the state must not take the space that the log needs meanwhile.
+        if lack := lack_of_space(self._folder, 2 * self.used_bytes + FREE_BYTES_MIN):
+            raise OSError(errno.ENOSPC, lack)
         with self._checkpoints.scratch() as folder:
             checkpoint = self.export(folder)
             seal(folder, checkpoint.sha256)
