@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
-import os
 import random
 import time
 from collections import Counter, defaultdict
@@ -105,13 +104,16 @@ class Load:
 
 
 def sample(pid: int) -> dict[str, float]:
+    """Returns the memory, threads, descriptors and CPU time of a process."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     status = dict(line.split(":", 1) for line in lines)
     found = {name: int(status[field].split()[0]) for name, field in _STATUS_FIELDS.items()}
-    return found | {"descriptors": len(os.listdir(f"/proc/{pid}/fd")), "cpu_s": cpu_seconds(pid)}
+    descriptors = len(list(Path(f"/proc/{pid}/fd").iterdir()))
+    return found | {"descriptors": descriptors, "cpu_s": cpu_seconds(pid)}
 
 
 def soak(minutes: float, rounds_per_s: float, out: Path) -> None:
+    """Runs the load and writes the samples. Failed actions are counted, and the load goes on."""
     errors: Counter[str] = Counter()
     with holdfast.LocalCluster(LAYOUT) as local, out.open("w", buffering=1) as file:
         load = Load(local, serve_metrics(local))
@@ -153,6 +155,7 @@ def summarize(rows: list[dict[str, Any]]) -> None:
 
 
 def main() -> None:
+    """Runs the soak, and prints its summary."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=120)
     parser.add_argument("--rounds-per-s", type=float, default=2, help="the pace of the load")

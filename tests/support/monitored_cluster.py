@@ -39,11 +39,11 @@ def _responds(address):
         return None
 
 
-def scrape_text(address):
+def scrape_text(address: str) -> str:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     request = urllib.request.Request(f"http://{address}/metrics", headers=headers)
     with OPENER.open(request, timeout=60) as response:
-        return response.read().decode()
+        return str(response.read(), "utf-8")
 
 
 def scrape(address: str) -> Callable[..., Any]:
