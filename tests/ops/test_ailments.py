@@ -134,7 +134,7 @@ def test_a_dead_gateway_is_reported_by_each_leader_until_it_is_replaced_or_retir
 def test_a_gateway_with_a_wrong_clock_is_reported(tmp_path):
     with holdfast.LocalCluster(layout(serve="console,s3")) as local:
         operator, subject = Operator(local, tmp_path), f"s3 gateway {local.gateway_address('s3')}"
-        clock = MovableClock(local.gateways["s3"], -400 * 86_400).start()
+        clock = MovableClock(local.gateways["s3"], -12 * 3600).start()
         operator.sees(subject, "clock_behind", " s behind")
         clock.shift(90)
         operator.sees(subject, "clock_ahead", " s ahead")

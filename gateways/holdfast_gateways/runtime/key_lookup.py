@@ -34,8 +34,7 @@ _WAITING_MAX = 4 * KEY_IDS_PER_CALL_MAX
 _PAUSE_S = 0.1
 """The pause after a lookup of an unknown id. However many unknown ids callers send, the cluster
 then gets at most ten lookups a second."""
-_DERIVED_TOKEN_LIFE_S = GATEWAY_TOKEN.life_days_max * 86_400
-"""It is long, so that a gateway whose clock is far behind is still heard, and can be reported."""
+_DERIVED_TOKEN_LIFE_S = 86_400
 _UNKNOWN = "the access key id is not known: it is wrong, revoked or expired"
 _LOG = structlog.get_logger("gateway")
 
