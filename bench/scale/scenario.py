@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 
 from holdfast_datanode.config import WorkersConfig
+from holdfast_datanode.workers.rebuild import ASSURED_MIB_PER_S
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, absent
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.placement import imbalance, shares
@@ -91,7 +92,7 @@ def _loss(cluster: SimulatedCluster, publish: Callable[[str], None]) -> dict[str
     rebalance = _rebalance(cluster, lambda change: publish(f"{change} after the loss"))
     # A new owner reads k chunks for each one that it rebuilds. The busiest finishes last.
     read_bytes = NODE_BYTES / groups * Redundancy.parse(REDUNDANCY).data
-    group_hours = read_bytes / (WorkersConfig().rebuild_mib_per_s * _MIB) / _HOUR_S
+    group_hours = read_bytes / (ASSURED_MIB_PER_S * _MIB) / _HOUR_S
     return rebalance.figures | {
         "moved_vs_minimum": rebalance.received.sum() / groups,
         "rebuilding_nodes": np.count_nonzero(rebalance.received),

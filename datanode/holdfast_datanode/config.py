@@ -141,10 +141,11 @@ class WorkersConfig(_Section):
     """Delay before a failed step is retried. It is longer after a slow step."""
     move_wait_down_s: int = Field(default=60, ge=0, le=86_400)
     """How long to wait for a previous owner that is down."""
-    rebuild_mib_per_s: int = Field(default=128, ge=1, le=1 << 20)
-    """Bandwidth limit for rebuilds: what this node reads from other nodes."""
+    rebuild_mib_per_s: int | None = Field(default=None, ge=1, le=1 << 20)
+    """A fixed bandwidth for rebuilds: what this node reads from other nodes. By default they get
+    128, and whatever clients leave beyond that."""
     rebuild_step_mib: int = Field(default=1, ge=1, le=1024)
-    """Payload read in one rebuild step."""
+    """Payload read in one rebuild step. While clients are idle, a step is a rebalancing step."""
     rebuild_interval_s: int = Field(default=600, ge=1, le=366 * 86_400)
     """Time between scans for lost chunks. A map change or a stall of the node starts one
     earlier."""

@@ -23,8 +23,10 @@ from holdfast_datanode.cluster.membership import Description, Membership
 from holdfast_datanode.cluster.membership_client import MembershipClient, PeerTickets
 from holdfast_datanode.cluster.missed_writes import MissedWrites
 from holdfast_datanode.cluster.old_image import OldImage
+from holdfast_datanode.cluster.standing import Standing
 from holdfast_datanode.cluster.trust import SyncState, Trust
 from holdfast_datanode.cluster.view import View
+from holdfast_datanode.cluster.vitals import PeerProbe, Vitals
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_datanode.host.drive import check_unused
 from holdfast_datanode.host.machine_limits import check_memory, log_rdma_ports, serving_limits
@@ -46,6 +48,7 @@ from holdfast_datanode.workers import (
     ScrubWorker,
 )
 from holdfast_datanode.workers.flash_mark import FlashMarkWorker
+from holdfast_datanode.workers.forecast import Forecast
 from holdfast_datanode.workers.lag import LagFile
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
@@ -190,15 +193,19 @@ class DataNode:
             is_incomplete=joined.flash_is_incomplete,
         )
         membership.missed = MissedWrites(node.take_missed_writes)
+        standing = membership.standing = Standing(node.set_cluster_time)
         marks = FlashMarkWorker(
             node,
             joined.flash_mark,
             directory.corruption_file,
             accepts_old_image=flash.accept_old_image,
+            is_excluded=lambda: standing.is_excluded,
         )
-        workers, lag_file = self._make_workers(node, view, membership, directory, trust)
-        never_paused = Jobs()
-        never_paused.start(lag_file)
+        workers, lag_file, forecast = self._make_workers(node, view, membership, directory, trust)
+        probe = PeerProbe(node, view, PeerTickets(membership.peer_ticket).current)
+        never_paused, vitals = Jobs(), Vitals(probe, self._config.data_directory)
+        for job in (lag_file, *vitals.jobs):
+            never_paused.start(job)
         never_paused.every("witness", membership.witness.store, _WITNESS_S)
         parts.callback(never_paused.stop, _THREAD_STOP_S)
         self._start_workers(parts, view, [*workers, marks] if restored else workers)
@@ -222,6 +229,8 @@ class DataNode:
             found["connections_max"] = self._limits.connections_max
             found["is_encrypted"] = bool(self._master_keys)
             found["jobs"], found["is_flash_incomplete"] = self._jobs.report(), trust.is_recovering
+            found["vitals"] = vitals.measure(found)
+            found["rebuild_left_s"] = forecast.left_s(found["chunks_to_rebuild"])
             return found | {"flash_mark": marks.mark, "had_corruption": marks.had_corruption}
 
         membership.start(
@@ -326,13 +335,14 @@ class DataNode:
 
     def _make_workers(
         self, node: Node, view: View, membership: Membership, directory: DataDirectory, trust: Trust
-    ) -> tuple[list[Job], LagFile]:
+    ) -> tuple[list[Job], LagFile, Forecast]:
         pace = self._config.workers
 
         def tickets() -> Callable[[], bytes]:
             return PeerTickets(membership.peer_ticket).current
 
-        budgets = RepairBudgets(rebuild_budget(pace), Budget(pace.move_mib_per_s * MIB))
+        for_rebuilds = rebuild_budget(pace, client_share=lambda: membership.standing.client_share)
+        budgets = RepairBudgets(for_rebuilds, Budget(pace.move_mib_per_s * MIB))
         scrub = ScrubWorker(
             node, pace.scrub_within_s, pace.scrub_mib_per_s, directory.scrubbed_file
         )
@@ -355,7 +365,8 @@ class DataNode:
         ]
         if self._config.flash.path is not None:
             workers.append(FlashWatch(node.stats, directory.flash_failed_file))
-        return workers, LagFile(directory.lag_file, view, trust, rebuild)
+        forecast = Forecast(lambda: rebuild.status()["chunks_rebuilt"])
+        return workers, LagFile(directory.lag_file, view, trust, rebuild), forecast
 
     def _start_workers(self, parts: ExitStack, view: View, workers: list[Job]) -> None:
         pace = self._config.workers

@@ -61,6 +61,7 @@ from holdfast_metanode.controller.health import watch_health
 from holdfast_metanode.controller.recalls import RecallTimer
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.controller.scan.scanner import Scanner
+from holdfast_metanode.controller.sick_nodes import SickNodes
 from holdfast_metanode.controller.sites import SiteJobs
 from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.metrics import MemberCollector
@@ -263,6 +264,7 @@ class Metanode:
         self._spawn(watch_health(member))
         self._spawn(member.leadership.run(member.jobs))
         self._spawn(Reconciler(member, member.leadership, self.address).run())
+        self._spawn(SickNodes(member).run())
         self._spawn(Registrar(join_client, member, self.address).run())
         self._spawn(migration.run())
         self._spawn(self._start_jobs(member, migration, gate, collector, publisher))

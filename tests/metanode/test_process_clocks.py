@@ -10,7 +10,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.chaos.recovery.clock import ShiftedClock
+from tests.support.faults.clock import ShiftedClock
 from tests.support.metanode.backups import cluster, restore, run
 from tests.support.patience import PATIENT
 

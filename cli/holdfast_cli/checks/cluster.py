@@ -7,6 +7,7 @@ from holdfast_cli.checks.finding import Finding, fine, note, problem
 from holdfast_cli.output.durable_capacity import durable_summary, durable_warnings
 from holdfast_cli.output.fault_tolerance import fault_tolerance_lines, is_short
 from holdfast_cli.output.nodes import maintenance_lines
+from holdfast_cli.output.scans import time_left_text
 
 _SUBJECT = "durable capacity"
 _NEARLY_ALL_CONNECTIONS = 0.75
@@ -75,7 +76,7 @@ def check_redundancy(admin: AdminClient) -> list[Finding]:
         note(
             f"data node {node.id}",
             f"is rebuilding {node.load.chunks_to_rebuild} missing chunks or replicas",
-            "wait for the rebuild; the node's `workers.rebuild_mib_per_s` limits its rate",
+            f"wait for the rebuild: {time_left_text([node.load])}",
         )
         for node in found.nodes
         if node.load.chunks_to_rebuild

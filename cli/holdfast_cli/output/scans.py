@@ -9,6 +9,8 @@ from holdfast_kvstore.cluster.survival import data_health
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.recovery_pb2 import LostFile, ScanSummary
 
+_UNITS_S = (("day", 86_400), ("hour", 3_600), ("minute", 60))
+
 
 def message_values(message: ScanSummary | LostFile | pb.Survival) -> dict[str, object]:
     """Returns every field as a JSON value."""
@@ -17,13 +19,30 @@ def message_values(message: ScanSummary | LostFile | pb.Survival) -> dict[str, o
 
 
 def data_lines(found: pb.StatusReply) -> list[str]:
-    """Returns a line with the data's health and the last scan, if there are durable spaces."""
+    """Returns the data's health and last scan if there are durable spaces, and any rebuild."""
     when = "not scanned yet"
     if found.HasField("scan"):
         when = f"last scanned at {human_time(found.scan.started_at_ms)}"
-    return [f"data: {data_health(found.survivals, found.scan)}, {when}"] * bool(
-        found.durable_spaces
-    )
+    health = f"data: {data_health(found.survivals, found.scan)}, {when}"
+    return [health] * bool(found.durable_spaces) + _rebuild_lines(found)
+
+
+def _rebuild_lines(found: pb.StatusReply) -> list[str]:
+    serving = (pb.NODE_STATE_UP, pb.NODE_STATE_DRAINING)
+    loads = [it.load for it in found.nodes if it.state in serving and it.load.chunks_to_rebuild]
+    if not loads:
+        return []
+    chunks = counted(sum(load.chunks_to_rebuild for load in loads), "chunk")
+    return [f"rebuilding {chunks} on {counted(len(loads), 'node')}: {time_left_text(loads)}"]
+
+
+def time_left_text(loads: Sequence[pb.NodeLoad]) -> str:
+    """Says when the slowest of the nodes will have finished its rebuild."""
+    if not (left_s := max(load.rebuild_left_s for load in loads)):
+        return "the time remaining is not known yet"
+    unit, unit_s = next((it for it in _UNITS_S if left_s >= 2 * it[1]), ("second", 1))
+    bound = "about" if all(load.rebuild_left_s for load in loads) else "at least"
+    return f"{bound} {counted(round(left_s / unit_s), unit)} remaining"
 
 
 def show_scan(summary: ScanSummary, lost: Sequence[LostFile]) -> None:

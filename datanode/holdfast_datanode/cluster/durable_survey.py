@@ -10,7 +10,7 @@ import numpy.typing as npt
 from holdfast_datanode.cluster.assignment import bitmap
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.native.interface import SpaceTerms
-from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Int32Array
 from holdfast_native import DurableSurvey, Node
 
 Groups = npt.NDArray[np.bool_]
@@ -19,8 +19,17 @@ Groups = npt.NDArray[np.bool_]
 
 def owned_groups(map_: ClusterMap, node_id: int) -> Groups:
     """Returns a mask of the groups of which the node is an owner."""
+    return _rows_with(map_, map_.owners, node_id)
+
+
+def left_groups(map_: ClusterMap, node_id: int) -> Groups:
+    """Returns a mask of the moving groups of which the node is a previous owner."""
+    return _rows_with(map_, map_.previous, node_id)
+
+
+def _rows_with(map_: ClusterMap, table: Int32Array, node_id: int) -> Groups:
     slots = [slot for slot, node in enumerate(map_.nodes) if node.id == node_id]
-    return np.asarray(np.isin(map_.owners, slots).any(axis=1))
+    return np.asarray(np.isin(table, slots).any(axis=1))
 
 
 def serving_epoch(map_: ClusterMap, node_id: int) -> int:

@@ -17,6 +17,7 @@ from holdfast_datanode.cluster.knowledge import WitnessFile, load_knowledge
 from holdfast_datanode.cluster.load import USAGE_ROWS_PER_HEARTBEAT, space_loads, tenant_loads
 from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_datanode.cluster.missed_writes import MissedWrites
+from holdfast_datanode.cluster.standing import Standing
 from holdfast_datanode.cluster.traffic import Denial, Denials, TrafficMeter
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
@@ -122,6 +123,7 @@ class Membership:
         """The ids of this node and its cluster, or None before its first join."""
         self.witness = WitnessFile(directory.witness_file)
         self.missed = MissedWrites()
+        self.standing = Standing()
         self._description: Description | None = None
         self._interval_s = TIMES.heartbeat_interval_ms / 1000
         self._stopping = threading.Event()
@@ -318,8 +320,10 @@ class Membership:
             if self._stopping.is_set():
                 return
             try:
-                if time.monotonic() - heard_s > _SILENT_INTERVALS * self._interval_s:
+                was_silent = time.monotonic() - heard_s > _SILENT_INTERVALS * self._interval_s
+                if self.standing.is_returning(was_silent=was_silent):
                     before_return()
+                    self.standing.has_missed_writes = False
                 self._send_heartbeat(view, stats())
                 heard_s = time.monotonic()
             except HoldfastError as error:
@@ -358,6 +362,8 @@ class Membership:
         view.shares.forget_deleted(stats.get("tenant_traffic", ()))
         sent_s = time.monotonic()
         load["traffic"], load["tenant_traffic"] = self._traffic.measure(stats, sent_s)
+        if vitals := stats.get("vitals"):
+            vitals.client_share = self._traffic.client_share()
         reply = self._metadata.heartbeat(
             meta_pb2.HeartbeatRequest(
                 **self._sender(),
@@ -370,6 +376,8 @@ class Membership:
                 witness=self.witness.current,
                 missed_writes=self.missed.of_others(),
                 repaired=self.missed.repaired,
+                vitals=vitals,
+                is_excluded=self.standing.has_missed_writes,
                 cache=self._cache.next(stats, len(view.map.nodes) if view.map else 1, sent_s),
             ),
             self._deadline_ms,
@@ -377,6 +385,7 @@ class Membership:
         self._denials.delivered()
         self._cache.delivered(reply.cache_term, sent_s)
         self.missed.note_reply(reply)
+        self.standing.note_reply(reply, time.monotonic() - sent_s)
         if reply.witness.cluster_id == self.identity.cluster_id:
             self.witness.current = reply.witness
         if not reply.has_usage:
@@ -385,7 +394,7 @@ class Membership:
             _log.warning("this node's registration is missing or outdated; joining again")
             self._join_again(self.identity, self._description)
             self._beat.set()  # The node counts as down until its next heartbeat.
-        else:
+        elif not reply.is_excluded:
             self._on_heard(sent_s, reply.lease_ms / 1000, reply.epoch)
             view.shares.apply_totals(reply.demands)
         self._check_watch(view, reply)

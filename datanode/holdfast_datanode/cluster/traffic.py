@@ -45,6 +45,16 @@ class TrafficMeter:
         busiest = heapq.nlargest(TENANTS_REPORTED_MAX, active, key=lambda it: it.rates.requests)
         return _traffic(0, node, node_then, now_s - then_s), busiest
 
+    def client_share(self) -> float:
+        """Returns the share of the time between the last two samples that clients' requests took,
+        up to 1."""
+        if len(self._samples) < 2:
+            return 0.0
+        (then_s, then, _), (now_s, now, _) = self._samples[-2], self._samples[-1]
+        traffic = _traffic(0, now, then, max(now_s - then_s, 1e-3))
+        buckets = (*enumerate(traffic.read_latency), *enumerate(traffic.write_latency))
+        return min(1.0, sum(per_s * 1.5 * (1 << log2_us) for log2_us, per_s in buckets) / 1e6)
+
 
 def node_counters(stats: Mapping[str, Any]) -> _Counters:
     """Returns the sums of all tenants' counters, which leave out rebalancing and repair."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,17 +19,25 @@ class FlashMarkWorker(Job):
 
     The cluster records the mark. If a node starts with a lower one, its flash is an old image: an
     earlier copy that lacks later writes. The mark is incremented only after durable data has
-    changed, so it stays the same on a node without durable data.
+    changed, so it stays the same on a node without durable data. A node that is excluded as sick
+    gets no writes, so it also increments the mark to find out how fast its disk is.
     """
 
     name = "mark"
 
     def __init__(
-        self, node: Node, known: int, corruption_file: Path, *, accepts_old_image: bool
+        self,
+        node: Node,
+        known: int,
+        corruption_file: Path,
+        *,
+        accepts_old_image: bool,
+        is_excluded: Callable[[], bool],
     ) -> None:
         """`known` is the mark that the cluster has recorded for this flash."""
         super().__init__()
         self._node, self._accepts_old_image = node, accepts_old_image
+        self._is_excluded = is_excluded
         self.mark = known
         """The mark that heartbeats report. The mark on the flash is lower only in an old image."""
         self._marked: tuple[int, ...] = (0,) * len(_CHANGES)
@@ -50,7 +59,7 @@ class FlashMarkWorker(Job):
         if own is None or (own < self.mark and not self._accepts_old_image):
             return _LOOK_S
         raised = max(own, self.mark) + 1
-        is_due = state != self._marked or own < self.mark
+        is_due = state != self._marked or own < self.mark or self._is_excluded()
         if is_due and self._node.raise_flash_mark(raised, _DEADLINE_MS):
             self.mark, self._marked = raised, state
         return _LOOK_S

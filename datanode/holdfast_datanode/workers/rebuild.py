@@ -28,6 +28,11 @@ COUNTERS = (
     *("chunks_failed", "chunks_without_room", "leftovers_dropped"),
 )
 """The progress counters that this worker and the repair worker both keep."""
+ASSURED_MIB_PER_S = 128
+"""The default bandwidth of rebuilds, however busy the clients are."""
+_CLIENT_SHARE_MAX = 0.25
+"""Once clients keep the nodes busy for this share of the time, rebuilds get nothing beyond that."""
+_IDLE_SHARE = 0.75
 _STEP_DEADLINE_MS = 5_000
 _SETTLE_S = 0.5
 """How long a survey waits after a new map, so that a burst of maps causes only one survey."""
@@ -50,10 +55,25 @@ _EARLY_SHARE = 10
 
 
 def rebuild_budget(
-    config: WorkersConfig, monotonic_s: Callable[[], float] = time.monotonic
+    config: WorkersConfig,
+    monotonic_s: Callable[[], float] = time.monotonic,
+    client_share: Callable[[], float] = lambda: 1.0,
 ) -> Budget:
-    """Returns the bandwidth limit that the rebuilds of cache and durable blocks share."""
-    return Budget(config.rebuild_mib_per_s * MIB, monotonic_s, _BURST_S)
+    """Returns the bandwidth that the rebuilds of cache and durable blocks share. `client_share`
+    returns the share of the time in which the data nodes serve clients."""
+    if config.rebuild_mib_per_s:
+        return Budget(config.rebuild_mib_per_s * MIB, monotonic_s, _BURST_S)
+
+    def spare_share() -> float:
+        return max(0.0, 1 - client_share() / _CLIENT_SHARE_MAX)
+
+    return Budget(ASSURED_MIB_PER_S * MIB, monotonic_s, _BURST_S, spare_share)
+
+
+def step_bytes(config: WorkersConfig, budget: Budget) -> int:
+    """Returns the size of a rebuild step. Small ones disturb clients less, and are slower."""
+    is_idle = budget.spare_share() > _IDLE_SHARE
+    return max(config.rebuild_step_mib, config.move_step_mib if is_idle else 0) * MIB
 
 
 @dataclass
@@ -207,10 +227,11 @@ class RebuildWorker(Job):
             self._finish()
 
     def _rebuild(self) -> float:
+        began_s = self._monotonic_s()
         self._planned, made, nbytes, nbytes_read, failed, no_room = self._node.rebuild(
-            self._ticket(), self._config.rebuild_step_mib * MIB, _STEP_DEADLINE_MS
+            self._ticket(), step_bytes(self._config, self._budget), _STEP_DEADLINE_MS
         )
-        self._budget.spend(nbytes_read)
+        self._budget.spend(nbytes_read, self._monotonic_s() - began_s)
         outcome = self._outcome
         outcome.made += made
         outcome.nbytes += nbytes

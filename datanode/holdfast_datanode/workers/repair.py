@@ -14,6 +14,7 @@ import structlog
 from holdfast_datanode.cluster.durable_survey import (
     Groups,
     durable_survey,
+    left_groups,
     owned_groups,
     serving_epoch,
 )
@@ -22,7 +23,7 @@ from holdfast_datanode.cluster.trust import Trust
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import MIB, WorkersConfig
 from holdfast_datanode.workers.budget import Budget
-from holdfast_datanode.workers.rebuild import COUNTERS
+from holdfast_datanode.workers.rebuild import COUNTERS, step_bytes
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.jobs import Job
@@ -107,7 +108,7 @@ class RepairWorker(Job):
         """The count of missed writes when the last survey of all groups began."""
         self._on_damage = on_damage
         self._map: ClusterMap | None = None
-        self._owned = self._suspect = self._incomplete = np.zeros(0, dtype=np.bool_)
+        self._owned = self._held = self._suspect = self._incomplete = np.zeros(0, dtype=np.bool_)
         self.complete: npt.NDArray[np.int64] = np.zeros(0, dtype=np.int64)
         """For each group, the epoch of the newest survey that left it complete."""
         self._round: _Round | None = None
@@ -143,6 +144,7 @@ class RepairWorker(Job):
         """Moves the next survey up after a new map, an expired lease, a missed write or damage."""
         if map_ is not self._map:
             self._map, self._owned = map_, owned_groups(map_, self._view.node)
+            self._held = self._owned | left_groups(map_, self._view.node)
             if map_.group_count != len(self.complete):
                 self.complete = np.zeros(map_.group_count, dtype=np.int64)
                 self._suspect, self._incomplete = self._owned.copy(), self._owned.copy()
@@ -163,7 +165,10 @@ class RepairWorker(Job):
             self._on_damage()
         if has_many_tombstones:
             self._full_due_s = min(self._full_due_s, now_s + _TOMBSTONES_S)
-        self._trust.note_repaired(int(self.complete[self._owned].min(initial=map_.epoch)))
+        # Until a group has moved away from an empty disk, readers ask this node about it, and must
+        # not take its lack of a block for an answer.
+        asked = self._held if self._trust.is_recovering else self._owned
+        self._trust.note_repaired(int(self.complete[asked].min(initial=map_.epoch)))
 
     def _begin(self, map_: ClusterMap, now_s: float) -> None:
         groups: Groups = self._owned.copy()
@@ -202,13 +207,12 @@ class RepairWorker(Job):
         if not self._incomplete.any():
             self._end(round_)
             return 0
-        step_mib = self._config.move_step_mib if round_.is_move else self._config.rebuild_step_mib
-        counts, is_move, complete = self._node.repair(
-            self._ticket(), step_mib * MIB, _STEP_DEADLINE_MS
-        )
+        config, budgets, began_s = self._config, self._budgets, time.monotonic()
+        step = config.move_step_mib * MIB if round_.is_move else step_bytes(config, budgets.rebuild)
+        counts, is_move, complete = self._node.repair(self._ticket(), step, _STEP_DEADLINE_MS)
         planned, chunks, nbytes, bytes_read, failed, without_room = counts
         round_.is_move = is_move
-        (self._budgets.move if is_move else self._budgets.rebuild).spend(bytes_read)
+        (budgets.move if is_move else budgets.rebuild).spend(bytes_read, time.monotonic() - began_s)
         if is_move:
             self._progress["blocks_taken"] += chunks
             self._progress["bytes_taken"] += nbytes

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.security.secret import verifier_time_s
-from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.context import Ailment, MemberContext
 from holdfast_metanode.raft.channels import Channels
 from holdfast_proto import clock_pb2 as pb
 
@@ -19,6 +19,11 @@ _INTERVAL_S, _DOUBT_INTERVAL_S = 1.0, 0.1
 _REPORTED_SKEW_MS = 5_000
 _NAMED_MAX = 5
 _CONFIRM = "run `holdfast clock confirm` on a machine whose clock is right"
+
+
+def _skew_text(name: str, ahead_ms: int) -> str:
+    side = "ahead of" if ahead_ms > 0 else "behind"
+    return f"the clock of {name} is {abs(ahead_ms) // 1000} s {side} the cluster's time"
 
 
 class ClockWatch:
@@ -88,13 +93,13 @@ class ClockWatch:
     def _report(self) -> None:
         clock, problems = self._member.clock, self._member.problems
         skews = sorted(it for it in clock.skews_ms().items() if abs(it[1]) > _REPORTED_SKEW_MS)
-        named = [
-            f"{name} is {abs(ms) // 1000} s {'ahead' if ms > 0 else 'behind'}"
-            for name, ms in skews[:_NAMED_MAX]
-        ]
-        named += [f"and {len(skews) - _NAMED_MAX} more"] if skews[_NAMED_MAX:] else []
-        found = f"some clocks differ from the cluster's time ({', '.join(named)})"
-        problems.update("clock_skew", found, "synchronize them with NTP", exists=bool(skews))
+        wrong = [Ailment(name, "clock", _skew_text(name, ms)) for name, ms in skews]
+        advice = "synchronize the clocks with NTP"
+        if self._member.leads():
+            problems.report_each("clock_skew", wrong, advice)
+        else:
+            found = "; ".join(it.found for it in wrong[:_NAMED_MAX])
+            problems.update("clock_skew", found, advice, exists=bool(wrong))
         found = "changes are refused until enough clocks agree on the time"
         advice = f"start the other nodes and correct their clocks, or {_CONFIRM}"
         problems.update("clock_doubt", found, advice, exists=clock.is_in_doubt, is_urgent=True)

@@ -1,4 +1,4 @@
-"""Detects data nodes that miss their heartbeats.
+"""Detects data nodes that miss their heartbeats, or whose heartbeats do not count.
 
 Heartbeats are kept only in the leader's memory. The resulting state changes are logged as commands.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node, NodeState
+from holdfast_metanode.cluster.sickness import Sickness
 from holdfast_proto import meta_pb2 as meta
 
 
@@ -23,6 +24,8 @@ class Heard:
     """Whether this was a join, which does not report the node's load."""
     usage: meta.NodeLoad | None = None
     """The last load that listed the usage of tenants and spaces."""
+    counted_ms: int | None = None
+    """For a heartbeat that did not count, when the last one that did arrived."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,9 @@ class FailureDetector:
     No node is marked out while most nodes miss heartbeats: that indicates a network partition or a
     power failure, and the rest could not take over their data. Exactly half counts as most, except
     for one node of two. A node that is down is marked up again by its next heartbeat.
+
+    The heartbeats of a node that is excluded as sick do not count, and grant it no lease. Its lease
+    has therefore expired when it is marked down, like that of a silent node.
     """
 
     def __init__(self, down_after_ms: int, out_after_ms: int) -> None:
@@ -51,12 +57,17 @@ class FailureDetector:
         self._many_silent_ms = 0
         self.spared: tuple[int, ...] = ()
         """The nodes that would be marked out, if most nodes were not missing heartbeats."""
+        self.sickness = Sickness()
+        self.out_at_once: frozenset[int] = frozenset()
+        """The nodes that are marked out as soon as they are down."""
 
     def start(self, now_ms: int) -> None:
         """Begins a term as the leader, which gives every node a new grace period."""
         self._heard.clear()
         self._not_serving.clear()
         self._since_ms = now_ms
+        self.sickness.clear()
+        self.out_at_once = frozenset()
 
     def resume(self, now_ms: int) -> None:
         """Resumes leadership after an interruption, during which heartbeats went to other members.
@@ -68,12 +79,15 @@ class FailureDetector:
         self._since_ms = min(self._since_ms + late_ms, now_ms)
         self._many_silent_ms = min(self._many_silent_ms + late_ms, now_ms)
         for node_id, heard in self._heard.items():
-            self._heard[node_id] = replace(heard, at_ms=min(heard.at_ms + late_ms, now_ms))
+            counted_ms = heard.counted_ms and min(heard.counted_ms + late_ms, now_ms)
+            at_ms = min(heard.at_ms + late_ms, now_ms)
+            self._heard[node_id] = replace(heard, at_ms=at_ms, counted_ms=counted_ms)
 
     def expect(self, node_id: int, incarnation: int, load: meta.NodeLoad, now_ms: int) -> None:
         """Starts the grace period of a node that joined. It is down until its first heartbeat."""
         self._heard[node_id] = Heard(incarnation, now_ms, load, is_join=True)
         self._not_serving.add(node_id)
+        self.sickness.restart(node_id)
 
     def hear(
         self,
@@ -83,12 +97,17 @@ class FailureDetector:
         now_ms: int,
         *,
         omits_usage: bool = False,
+        counts: bool = True,
     ) -> Heard:
         """Records a heartbeat, and keeps the node's previous usage if this one omits it."""
         last = self._heard.get(node_id)
         usage = (last.usage if last else None) if omits_usage else load
-        heard = self._heard[node_id] = Heard(incarnation, now_ms, load, usage=usage)
-        self._not_serving.discard(node_id)
+        heard = Heard(incarnation, now_ms, load, usage=usage)
+        if counts:
+            self._not_serving.discard(node_id)
+        else:
+            heard = replace(heard, counted_ms=self._counted_ms(last))
+        self._heard[node_id] = heard
         return heard
 
     def left(self, node_id: int) -> None:
@@ -141,9 +160,13 @@ class FailureDetector:
         silent_ms = self._silent_ms(verdict.node, now_ms)
         return self._state_of(verdict.node, silent_ms, now_ms) is verdict.state
 
+    def _counted_ms(self, heard: Heard | None) -> int:
+        if heard is None:
+            return self._since_ms
+        return heard.at_ms if heard.counted_ms is None else heard.counted_ms
+
     def _silent_ms(self, node: Node, now_ms: int) -> int:
-        heard = self._heard.get(node.id)
-        heard_ms = heard.at_ms if heard else self._since_ms
+        heard_ms = self._counted_ms(self._heard.get(node.id))
         if node.state is NodeState.UP:
             heard_ms = max(heard_ms, self._resumed_ms)
         return now_ms - heard_ms
@@ -152,6 +175,8 @@ class FailureDetector:
         # Count only the time since most nodes last missed heartbeats. Otherwise, once the first
         # nodes return from a wide outage, the others would be marked out at once.
         is_out = min(silent_ms, now_ms - self._many_silent_ms) >= self._out_after_ms
+        is_out |= node.id in self.out_at_once and silent_ms >= self._down_after_ms
+        heard = self._heard.get(node.id)
         match node.state:
             case NodeState.UP if silent_ms >= self._down_after_ms or node.id in self._not_serving:
                 return NodeState.DOWN
@@ -159,7 +184,8 @@ class FailureDetector:
                 return NodeState.OUT
             case NodeState.DOWN if (
                 silent_ms < self._down_after_ms
-                and node.id in self._heard
+                and heard is not None
+                and heard.counted_ms is None
                 and node.id not in self._not_serving
             ):
                 return NodeState.UP

@@ -13,6 +13,7 @@ from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit import events as audit
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.controller.emptied_nodes import EmptiedNodes
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.controller.redirects import Pressure
 from holdfast_metanode.state.durable_demand import DurableDemandCache
@@ -38,6 +39,7 @@ class Reconciler:
         self._advertised = advertised
         self._planner = PlacementPlanner(member.config.nodes.settle_ms)
         self._demand = DurableDemandCache()
+        self._emptied = EmptiedNodes(member)
         self._led: int | None = None
         """The number of the period of leadership to which the current round belongs."""
         self._spared: tuple[int, ...] = ()
@@ -157,10 +159,14 @@ class Reconciler:
     async def _place(self) -> None:
         with self._member.machine.view() as view:
             cluster_map, demand = view.map(), self._demand.of(view)
-            loads = self._member.detector.loads()
-            full = frozenset(node for node, load in loads.items() if demand.is_full(load))
-            pressure = Pressure(full, demand.owners_max)
-            if not self._planner.is_due(cluster_map, self._member.clock.monotonic_ms(), pressure):
+        loads = self._member.detector.loads()
+        full = frozenset(node for node, load in loads.items() if demand.is_full(load))
+        pressure = Pressure(full, demand.owners_max)
+        cluster_map = await self._emptied.planner_map(cluster_map, demand, loads)
+        if not self._planner.is_due(cluster_map, self._member.clock.monotonic_ms(), pressure):
+            return
+        with self._member.machine.view() as view:
+            if view.map().epoch != cluster_map.epoch:
                 return
             moves = dict(view.moves()) if cluster_map.durable else {}
         plan = await asyncio.to_thread(self._planner.plan, cluster_map, moves, pressure)

@@ -34,6 +34,11 @@ def describe_flash(reader: Reader, incarnation: int, reply: JoinReply) -> None:
     reply.others_had_corruption = was_restored or any(it.had_corruption for it in others)
 
 
+def was_replaced(reader: Reader, node: int, incarnation: int) -> bool:
+    """Returns whether a node has had another flash since it had this one."""
+    return incarnation in _stored(reader, node).replaced
+
+
 def is_news(reader: Reader, mark: FlashMark) -> bool:
     """Returns whether a node's report differs from what is stored."""
     stored = _stored(reader, mark.node)

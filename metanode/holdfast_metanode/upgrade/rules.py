@@ -97,6 +97,8 @@ class Rules:
     limits_groups: bool = _since(11)
     """A key that names only groups covers only topics. One that only reads needs to name groups."""
     notes_backup_disks: bool = _since(11)
+    recalls_old_disks: bool = _since(11)
+    """A node that returns with a disk that it had replaced becomes a holder of every group."""
     refuses_vain_changes: bool = _since(11)
     """Refuses to change an object behind a symbolic link, or to copy from an unfinished import."""
     reserves_layers: bool = _since(11)

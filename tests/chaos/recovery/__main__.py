@@ -24,8 +24,8 @@ from unittest.mock import patch
 import holdfast
 from tests.chaos.history import Violation
 from tests.chaos.recovery import harmless, losses
-from tests.chaos.recovery.clock import ShiftedClock
 from tests.chaos.recovery.scene import AWAY, HOME, BrokenRuleError, Scene
+from tests.support.faults.clock import ShiftedClock
 from tests.support.rounds import SECURE
 from tests.support.sites.group import SiteGroup
 

@@ -15,10 +15,10 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.chaos.checker import Finding, check_history
 from tests.chaos.client import RecordingClient
 from tests.chaos.history import Operation, SpaceSpec, Violation
-from tests.chaos.recovery.clock import ShiftedClock
 from tests.chaos.recovery.model import Item, compare
 from tests.chaos.recovery.user import REPLICATED, User
 from tests.chaos.world import HEAL_DEADLINE_S
+from tests.support.faults.clock import ShiftedClock
 from tests.support.patience import PATIENT
 from tests.support.sites.group import SiteGroup
 

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.chaos.recovery.clock import ShiftedClock
+from tests.support.faults.clock import ShiftedClock
 
 _DAY_S = 86_400
 _REPORTER = "import sys, time\nfor line in sys.stdin: print(time.time(), flush=True)"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,6 +12,8 @@ from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.native.interface import SpaceTerms
 from holdfast_datanode.workers import RebuildWorker
+from holdfast_datanode.workers.forecast import Forecast
+from holdfast_datanode.workers.rebuild import rebuild_budget, step_bytes
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_proto import meta_pb2
@@ -210,3 +213,26 @@ def test_a_full_node_waits_for_the_next_regular_survey(rig: Rig) -> None:
     rig.work(500)
     assert (len(rig.node.surveys), rig.node.steps) == (1, 1)
     assert rig.worker.status()["chunks_without_room"] == 7
+
+
+@pytest.mark.parametrize(
+    ("limit", "client_share", "rest_s", "step_mib"),
+    [(None, 0, 0, 16), (None, 0.125, 0.1, 1), (None, 0.5, 1, 1), (64, 0, 2, 1)],
+)
+def test_a_rebuild_uses_the_time_that_clients_leave(limit, client_share, rest_s, step_mib):
+    config = WorkersConfig(rebuild_mib_per_s=limit)
+    budget = rebuild_budget(config, lambda: 0.0, lambda: client_share)
+    budget.spend(128 << 20, 0.1)
+    assert budget.rest_s() == pytest.approx(rest_s)
+    assert step_bytes(config, budget) == step_mib << 20
+
+
+def test_the_time_remaining_follows_the_rate_of_the_present_rebuild():
+    now = SimpleNamespace(s=0.0, rebuilt=500)
+    forecast = Forecast(lambda: now.rebuilt, lambda: now.s)
+    for now.s in (0, 100, 200):
+        assert forecast.left_s(0) == 0
+    now.s = 201
+    assert forecast.left_s(1000) == 0
+    now.s, now.rebuilt = 210, 600
+    assert forecast.left_s(900) == 90

@@ -11,7 +11,8 @@ from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.topology.moving import settle, with_node
+from holdfast_metanode.state.flash_marks import was_replaced
+from holdfast_metanode.state.topology.moving import recall, settle, with_node
 from holdfast_proto import command_pb2 as records
 
 
@@ -96,4 +97,12 @@ def _return(
         slot = after.slot_of(known.id)
         previous = np.where(after.previous == slot, np.int32(HOLE), after.previous)
         after = settle(change, replace(after, previous=previous))
+    is_swapped = returning.incarnation != known.incarnation and returning.takes_durable
+    if (
+        is_swapped
+        and after.durable
+        and change.rules().recalls_old_disks
+        and was_replaced(change.reader, known.id, returning.incarnation)
+    ):
+        after = recall(change, after, after.slot_of(known.id))
     return after

@@ -163,13 +163,24 @@ class MembershipService(MembershipServicer):
             node = cluster_map.node(request.id)
         except NotFound:
             return meta.HeartbeatReply(epoch=cluster_map.epoch, unknown=True)
-        known = node.incarnation == request.incarnation and node.state is not NodeState.OUT
         term, now_ms = member.host.role_status.term, member.clock.monotonic_ms()
+        sickness, is_current = member.detector.sickness, node.incarnation == request.incarnation
+        if is_current:
+            sickness.hear(request, now_ms)
+        is_excluded = node.id in sickness.excluded
+        # An excluded node that is out must not join again, or it would keep its groups.
+        known = is_current and (is_excluded or node.state is not NodeState.OUT)
+        counts = not (is_excluded or request.is_excluded)
         member.cache.hear(term, node.id, request.cache, now_ms / 1000)
         has_usage = False
         if known:
             heard = member.detector.hear(
-                node.id, node.incarnation, request.load, now_ms, omits_usage=request.omits_usage
+                node.id,
+                node.incarnation,
+                request.load,
+                now_ms,
+                omits_usage=request.omits_usage,
+                counts=counts,
             )
             has_usage = heard.usage is not None
         join_again = not known or node.takes_durable != request.takes_durable
@@ -178,7 +189,10 @@ class MembershipService(MembershipServicer):
         return meta.HeartbeatReply(
             epoch=cluster_map.epoch,
             unknown=join_again,
-            lease_ms=lease_ms,
+            lease_ms=lease_ms if counts else 0,
+            is_excluded=is_excluded,
+            time_ms=0 if member.clock.is_in_doubt else member.clock.unix_ms(),
+            client_share=sickness.client_share,
             has_usage=has_usage,
             demands=self._sum_demand(request, cluster_map),
             witness=witness_of(member),

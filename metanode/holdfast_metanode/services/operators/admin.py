@@ -17,16 +17,16 @@ from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import api_keys
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S
+from holdfast_metanode.cluster.capacity_checks import (
+    check_rest_fits,
+    place_without,
+    reported_loads,
+)
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
 from holdfast_metanode.cluster.rollback import report_rollback
 from holdfast_metanode.commands.tenants.manage import KEYS_MAX
 from holdfast_metanode.services.cache_reports import read_cache_report
-from holdfast_metanode.services.capacity_checks import (
-    check_rest_fits,
-    place_without,
-    reported_loads,
-)
 from holdfast_metanode.services.hit_rates import hit_rates
 from holdfast_metanode.services.operators import old_keys
 from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance

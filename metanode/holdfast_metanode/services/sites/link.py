@@ -10,8 +10,8 @@ from holdfast_kvstore.errors import InvalidArgument, Unauthenticated
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import not_audited
+from holdfast_metanode.cluster.capacity_checks import reported_loads
 from holdfast_metanode.cluster.context import MemberContext, check_store_room
-from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
 from holdfast_metanode.state.namespace import catalog

@@ -8,9 +8,9 @@ from dataclasses import replace
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import CACHE, SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, QuotaExceeded, Unavailable
+from holdfast_metanode.cluster.capacity_checks import reported_loads
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_room import room_bytes
-from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.state.namespace.catalog import pool_spaces
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.topology.cache_redundancy import cache_redundancy

@@ -16,6 +16,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.security.tickets import Rights
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.cluster.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import MapUpdates
 from holdfast_metanode.commands.sites.copies import CACHE_PREFIX
@@ -27,7 +28,6 @@ from holdfast_metanode.services.calls.callers import (
     authenticate_writer,
     ticket_holder,
 )
-from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.services.hit_rates import count_prompts
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.survivals import survival_info

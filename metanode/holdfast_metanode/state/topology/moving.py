@@ -107,13 +107,40 @@ def _move_durable(change: Change, before: ClusterMap, owners: Int32Array) -> Clu
         previous[group] = row if _has_source(before, row, pending) else HOLE
         moves[group] = records.MoveRecord(since_epoch=after_epoch, pending=pending)
         if earlier is not None:
-            moves[group].holders.extend(
-                records.HolderRecord(node=before.nodes[slot].id, rank=rank)
-                for slot, rank in sorted(holders.ranks.items())
-            )
+            moves[group].holders.extend(_holder_records(before, holders.ranks))
     for group, record in moves.items():
         change.put_move(group, record)
     return settle(change, replace(before, epoch=after_epoch, owners=owners, previous=previous))
+
+
+def recall(change: Change, value: ClusterMap, slot: int) -> ClusterMap:
+    """Returns `value` with a node as a holder of every group, from which all owners must copy.
+
+    It is for a disk that returns after its groups have moved. Nobody knows which groups it has, and
+    it may have the last copies of their blocks, which it would otherwise drop.
+    """
+    previous = value.previous.copy()
+    for group in range(value.group_count):
+        holders = GroupHolders.of(value, group, change.move(group))
+        pending = [value.nodes[owner].id for owner in _nodes(holders.owners)]
+        # A rank of 0 makes it a holder for every space, unless another holder needs that place.
+        for rank in range(holders.ranks.get(slot, value.width)):
+            ranks = holders.ranks | {slot: rank}
+            row = replace(holders, ranks=ranks).previous_after(holders.owners)
+            if row is not None and pending:
+                previous[group] = row
+                record = records.MoveRecord(since_epoch=value.epoch, pending=pending)
+                record.holders.extend(_holder_records(value, ranks))
+                change.put_move(group, record)
+                break
+    return replace(value, previous=previous)
+
+
+def _holder_records(value: ClusterMap, ranks: dict[int, int]) -> list[records.HolderRecord]:
+    return [
+        records.HolderRecord(node=value.nodes[slot].id, rank=rank)
+        for slot, rank in sorted(ranks.items())
+    ]
 
 
 def _nodes(row: list[int]) -> list[int]:

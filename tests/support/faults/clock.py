@@ -30,6 +30,7 @@ class ShiftedClock:
             ["cc", "-std=gnu23", *options, "-o", library, _SOURCE, "-ldl"], check=True, timeout=120
         )
         self.environment = {"LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip()}
+        self.launcher = ("env", f"LD_PRELOAD={self.environment['LD_PRELOAD']}")
 
     @contextmanager
     def shifted(self, pid: int, shift_s: int) -> Iterator[None]:

@@ -10,13 +10,13 @@ import pytest
 
 from holdfast_datanode.cluster.load import load_of
 from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_metanode.cluster import capacity_checks
+from holdfast_metanode.cluster.capacity_checks import check_block_fits, place_without
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.raft.interfaces import RoleStatus
-from holdfast_metanode.services import capacity_checks
-from holdfast_metanode.services.capacity_checks import check_block_fits, place_without
 from holdfast_metanode.state.durable_demand import DurableDemand
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta

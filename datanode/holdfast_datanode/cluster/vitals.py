@@ -1,0 +1,145 @@
+"""Measures the delays by which the metadata leader judges whether data nodes serve."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import statistics
+import time
+import zlib
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from holdfast_datanode.cluster.view import View
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node
+from holdfast_kvstore.errors import HoldfastError
+from holdfast_kvstore.runtime.jobs import Job
+from holdfast_native import Node as NativeNode
+from holdfast_proto import meta_pb2 as pb
+
+_SAMPLES = 5
+"""A reported delay is the median of this many samples, so that one hiccup does not count."""
+_SLEEP_S = (0.1, 0.4)
+"""The length of a sleep is random, so that it cannot stay in step with periodic pauses."""
+_DISK_SAMPLE_LIFE_S = 5.0
+_WATCHERS = 3
+_PROBE_INTERVAL_S = 1.0
+_PROBE_DEADLINE_MS = 1_000
+_FOLDER_INTERVAL_S = 2.0
+_FOLDER_FREE_BYTES_MIN = 1 << 20
+_MOVED = (
+    *("bytes_received", "bytes_sent", "bytes_copied"),
+    *("remote_bytes_read", "remote_bytes_written", "flash_read_bytes", "flash_written_bytes"),
+)
+
+
+class PauseMeter(Job):
+    """Measures how late this process wakes from a sleep."""
+
+    name = "pauses"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._late_ms = deque([0.0], _SAMPLES)
+        self._due_s: float | None = None
+        self.median_ms = 0.0
+
+    def work(self) -> float:
+        now_s, sleep_s = time.monotonic(), random.uniform(*_SLEEP_S)
+        if self._due_s is not None:
+            self._late_ms.append(max(0.0, now_s - self._due_s) * 1000)
+            self.median_ms = statistics.median_low(self._late_ms)
+        self._due_s = now_s + sleep_s
+        return sleep_s
+
+
+class PeerProbe(Job):
+    """Connects to a few other data nodes in turn, through the port that clients use."""
+
+    name = "probe"
+
+    def __init__(self, node: NativeNode, view: View, ticket: Callable[[], bytes]) -> None:
+        super().__init__()
+        self._node, self._view, self._ticket = node, view, ticket
+        self._turn = 0
+        self.probes: Mapping[int, pb.Probe] = {}
+        """The last result for each watched node. It is replaced, and never modified."""
+
+    def work(self) -> float:
+        map_ = self._view.map
+        watched = watched_nodes(map_, self._view.node) if map_ else []
+        probes = {it.id: self.probes[it.id] for it in watched if it.id in self.probes}
+        if watched:
+            self._turn += 1
+            peer = watched[self._turn % len(watched)]
+            probes.pop(peer.id, None)
+            with suppress(HoldfastError):  # Heartbeats report a metadata node that is away.
+                probes[peer.id] = self._probe(peer, self._ticket())
+        self.probes = probes
+        return _PROBE_INTERVAL_S
+
+    def _probe(self, peer: Node, ticket: bytes) -> pb.Probe:
+        result = pb.Probe(node=peer.id, incarnation=peer.incarnation)
+        try:
+            delay_us = self._node.probe_peer(peer.tcp_address, peer.id, ticket, _PROBE_DEADLINE_MS)
+            result.delay_ms = delay_us / 1000
+        except ConnectionError as error:
+            result.delay_ms, result.error = _PROBE_DEADLINE_MS, str(error)
+        return result
+
+
+def watched_nodes(map_: ClusterMap, node_id: int) -> list[Node]:
+    """Returns the nodes that follow this one in a ring. The ring is shuffled, because nodes with
+    neighboring ids often share a host."""
+    ring = sorted(map_.nodes, key=lambda node: zlib.crc32(b"%d" % node.id))
+    own = next((index for index, node in enumerate(ring) if node.id == node_id), None)
+    return [] if own is None else (ring[own + 1 :] + ring[:own])[:_WATCHERS]
+
+
+class FolderWatch(Job):
+    """Notices a full file system under the data directory. It has a thread of its own, because a
+    hung file system blocks the question."""
+
+    name = "folder"
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self._folder = folder
+        self.is_full = False
+
+    def work(self) -> float:
+        self.is_full = shutil.disk_usage(self._folder).free < _FOLDER_FREE_BYTES_MIN
+        return _FOLDER_INTERVAL_S
+
+
+class Vitals:
+    """Builds the `NodeVitals` of each heartbeat from the results of its `jobs`."""
+
+    def __init__(self, probe: PeerProbe, folder: Path) -> None:
+        self._pauses, self._probe, self._folder = PauseMeter(), probe, FolderWatch(folder)
+        self.jobs = (self._pauses, self._probe, self._folder)
+        self._before: tuple[float, Mapping[str, Any]] = (time.monotonic(), {})
+        self._disk_ms: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
+
+    def measure(self, stats: Mapping[str, Any]) -> pb.NodeVitals:
+        now_s, (then_s, then) = time.monotonic(), self._before
+        self._before = now_s, stats
+
+        def growth(name: str) -> int:
+            return int(stats.get(name, 0) - then.get(name, 0))
+
+        if writes := growth("flash_disk_writes"):
+            self._disk_ms.append((now_s, growth("flash_disk_write_us") / writes / 1000))
+        recent = [ms for at_s, ms in self._disk_ms if now_s - at_s < _DISK_SAMPLE_LIFE_S]
+        return pb.NodeVitals(
+            pause_ms=self._pauses.median_ms,
+            disk_ms=statistics.median_low(recent) if recent else None,
+            disk_waiting_ms=stats.get("flash_waiting_us", 0) / 1000,
+            is_flash_failed=bool(stats.get("flash_failed")),
+            is_folder_full=self._folder.is_full,
+            moved_bytes_per_s=sum(map(growth, _MOVED)) / max(now_s - then_s, 1e-3),
+            probes=self._probe.probes.values(),
+        )
