@@ -10,6 +10,7 @@ from pathlib import Path
 from rich.console import Console
 
 from bench import (
+    emptied_disk,
     encoding,
     encryption,
     flash,
@@ -22,6 +23,7 @@ from bench import (
     node_loss,
     rebuild,
     shared_memory,
+    sick_nodes,
     small_files,
     stripes,
     tcp_throughput,
@@ -38,7 +40,7 @@ GIB = 1024 * MIB
 
 def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
     """What is measured, by name; `quick` takes fewer and shorter samples. "gpu" only where there is
-    one, and cupy in this environment."""
+    one, and cupy in this environment, and "sick-nodes" only as root."""
     pairs = 3 if quick else PAIRS
     share = 8 if quick else 1
     found = {
@@ -54,6 +56,7 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "stripes": lambda: stripes.measure(pairs, 2 * GIB // share, 400 // share),
         "small-files": lambda: small_files.measure(pairs, 1000 // (4 if quick else 1)),
         "rebuild": lambda: rebuild.measure(pairs, GIB, 300 // share),
+        "emptied-disk": lambda: emptied_disk.measure(1 if quick else 3),
         "node-loss": node_loss.measure,
         "index": lambda: index_size.measure(10_000_000 // share),
         "eviction": lambda: hit_rates.measure(plots),
@@ -63,6 +66,8 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "hit-rate": hit_rate_error.measure,
         "metadata": lambda: metadata.measure(pairs, 2.0),
     }
+    if sick_nodes.is_possible():
+        found["sick-nodes"] = sick_nodes.measure
     if gpu_gather.is_possible():
         found["gpu"] = lambda: gpu_gather.measure(pairs, 32 * GIB // share)
     return found

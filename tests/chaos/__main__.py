@@ -15,11 +15,12 @@ from pathlib import Path
 
 from tests.chaos import report
 from tests.chaos.cluster import DATA_HOSTS, METADATA_HOSTS, ChaosCluster
-from tests.chaos.faults import FAULTS, NEED_MOUNTS, NEED_NETWORK
+from tests.chaos.faults import FAULTS, NEED_DISK, NEED_MOUNTS, NEED_NETWORK
 from tests.chaos.gateways.mount import why_no_mounts
 from tests.chaos.network import Network, enter_own_namespace
 from tests.chaos.run import Outcome, run
 from tests.chaos.world import World
+from tests.support.faults.own_disk import why_no_own_disk
 from tests.support.rounds import SECURE
 
 
@@ -46,6 +47,9 @@ def main() -> int:
     if no_mounts := no_network or why_no_mounts():
         print(f"mounts are left out: {no_mounts}")
         faults = [name for name in faults if name not in NEED_MOUNTS]
+    if no_disk := no_network or why_no_own_disk():
+        print(f"sick disks are left out: {no_disk}")
+        faults = [name for name in faults if name not in NEED_DISK]
     if not faults:
         return 2
     replay = f"make chaos SEED={arguments.seed} MINUTES={arguments.minutes:g}"
@@ -91,10 +95,10 @@ def run_cluster(
         if has_namespace:
             network = Network((*METADATA_HOSTS, *DATA_HOSTS))
             stack.callback(network.close)
-        cluster = ChaosCluster(folder, network)
+        cluster = ChaosCluster(folder, network, has_own_disk=not set(faults).isdisjoint(NEED_DISK))
         stack.callback(cluster.stop)
         cluster.start()
-        world = World(cluster)
+        world = World(cluster, has_single_space=arguments.seed % 2 == 1)
         stack.callback(world.close)
         world.open(can_mount)
         world.note(f"the workloads begin at {datetime.now(UTC):%H:%M:%S.%f} UTC")

@@ -21,6 +21,8 @@ from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 from tests.chaos.network import Network
+from tests.support.faults.clock import ShiftedClock
+from tests.support.faults.own_disk import OwnDisk
 from tests.support.patience import PATIENT
 from tests.support.processes import ExecutedDaemon
 from tests.support.rounds import SECURE
@@ -58,9 +60,10 @@ class Daemon(ExecutedDaemon):
 class ChaosCluster:
     """Three metadata nodes and the data nodes, on `network` or else on the loopback."""
 
-    def __init__(self, folder: Path, network: Network | None) -> None:
+    def __init__(self, folder: Path, network: Network | None, *, has_own_disk: bool) -> None:
         self.network = network
         self.folder = folder
+        self.clock = ShiftedClock(folder)
         hosts = (*METADATA_HOSTS, *DATA_HOSTS)
         ips = network.addresses if network else dict.fromkeys(hosts, "127.0.0.1")
         ports = zip(hosts, free_ports(len(hosts)), strict=True)
@@ -81,6 +84,11 @@ class ChaosCluster:
         )
         self.metadata_nodes = [self._metadata_node(host) for host in METADATA_HOSTS]
         self.data_nodes = [self._data_node(host) for host in DATA_HOSTS[:DATA_NODES_AT_START]]
+        self.disk = OwnDisk(folder, FLASH_MIB + 64) if has_own_disk else None
+        """The file system of the first data node."""
+        if self.disk:
+            (state := self.data_nodes[0].folder / "state").mkdir(0o700)
+            self.disk.adopt(state, state.with_name("flash"))
 
     def start(self) -> None:
         for daemon in (*self.metadata_nodes, *self.data_nodes):
@@ -95,6 +103,8 @@ class ChaosCluster:
         for daemon in (*self.data_nodes, *self.metadata_nodes):
             daemon.kill()
         self.admin.close()
+        if self.disk:
+            self.disk.close()
 
     def connect(
         self, transport: Literal["tcp", "shm"], timeouts: holdfast.Timeouts | None = None
@@ -199,7 +209,9 @@ class ChaosCluster:
                 "workers": {"rebuild_interval_s": 20},
             }
         )
-        return self._daemon(host, "holdfast_datanode", config)
+        daemon = self._daemon(host, "holdfast_datanode", config)
+        daemon.launcher = (*daemon.launcher, *self.clock.launcher)
+        return daemon
 
     def _daemon(self, host: str, module: str, config: str) -> Daemon:
         folder = self.folder / host

@@ -7,7 +7,7 @@ from functools import partial
 
 from tests.chaos.client import BATCH_MAX, RecordingClient
 from tests.chaos.history import Operation, SpaceSpec
-from tests.chaos.world import ALL_SPACES, FILLER, World
+from tests.chaos.world import FILLER, World
 
 _CALL_DEADLINE_S = 10.0
 _ATTEMPTS_MAX = 8
@@ -42,7 +42,7 @@ def make_final_calls(world: World) -> None:
     def put(client: RecordingClient, space: SpaceSpec, keys: Sequence[str]) -> list[Operation]:
         return client.put(space, keys, [world.keys.same_value(space, key) for key in keys])
 
-    for number, (space, keys) in enumerate(_batches(world.history)):
+    for number, (space, keys) in enumerate(_batches(world)):
         for client in clients:
             insist(client.exists, space, keys)
             insist(client.get, space, keys)
@@ -59,9 +59,9 @@ def make_final_calls(world: World) -> None:
             insist(writer.delete, space, keys)
 
 
-def _batches(history: Sequence[Operation]) -> list[tuple[SpaceSpec, list[str]]]:
+def _batches(world: World) -> list[tuple[SpaceSpec, list[str]]]:
     batches = []
-    for space in ALL_SPACES:
-        keys = sorted({call.key for call in history if call.space == space.name})
+    for space in world.all_spaces:
+        keys = sorted({call.key for call in world.history if call.space == space.name})
         batches += [(space, keys[at : at + BATCH_MAX]) for at in range(0, len(keys), BATCH_MAX)]
     return batches

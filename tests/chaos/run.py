@@ -17,7 +17,7 @@ from tests.chaos.gateways.mount import CALL_DEADLINE_S
 from tests.chaos.history import Violation
 from tests.chaos.workloads import WORKLOADS
 from tests.chaos.workloads.interface import Workload
-from tests.chaos.world import ALL_SPACES, REPAIR_QUIET_S, SPACES, World
+from tests.chaos.world import REPAIR_QUIET_S, World
 
 _WARM_UP_S = 3.0
 _STOP_DEADLINE_S = CALL_DEADLINE_S + 30
@@ -68,8 +68,11 @@ def run(world: World, seed: int, seconds: float, faults: Sequence[str]) -> Outco
     for workload in workloads:
         outcome.other_calls += workload.outcomes()
     world.note("check the history")
-    outcome.violations += check_progress(world.history, SPACES, stopped_s)
-    outcome.violations += check_history(world.history, ALL_SPACES, world.disk_losses, healed_s)
+    outcome.violations += world.violations
+    outcome.violations += check_progress(world.history, world.spaces, stopped_s)
+    outcome.violations += check_history(
+        world.history, world.all_spaces, world.disk_losses, healed_s
+    )
     return outcome
 
 

@@ -18,7 +18,7 @@ from tests.chaos.gateways.mount import SUBTREE, Mount
 from tests.chaos.gateways.process import ROOT, VOLUME
 from tests.chaos.gateways.s3 import S3Gateway
 from tests.chaos.gateways.sql import SqlGateway
-from tests.chaos.history import DiskLoss, Interval, Operation, SpaceSpec
+from tests.chaos.history import DiskLoss, Interval, Operation, SpaceSpec, Violation
 from tests.chaos.key_window import KeyWindow
 
 SPACES = (
@@ -31,7 +31,6 @@ SPACES = (
 )
 FILLER = SpaceSpec("mirror:3", 2, block_bytes=128 << 10, prefix="filler-")
 """The space whose large blocks make the cluster run full."""
-ALL_SPACES = (*SPACES, FILLER)
 
 HEAL_DEADLINE_S = 180.0
 REPAIR_QUIET_S = 7.0
@@ -43,8 +42,14 @@ _POLL_S = 0.25
 class World:
     """Workloads use `clients`, `keys`, the gateways and `mounts`; faults use the rest."""
 
-    def __init__(self, cluster: ChaosCluster) -> None:
+    def __init__(self, cluster: ChaosCluster, *, has_single_space: bool) -> None:
         self.cluster = cluster
+        self.has_single_space = has_single_space
+        """Data without redundancy keeps a slow node in service."""
+        self.spaces = [it for it in SPACES if has_single_space or it.redundancy != "single"]
+        self.all_spaces = [*self.spaces, FILLER]
+        self.violations: list[Violation] = []
+        """What faults have found themselves."""
         self.clients: list[RecordingClient] = []
         self.s3_gateways: list[S3Gateway] = []
         self.kafka_gateways: list[KafkaGateway] = []
@@ -67,7 +72,7 @@ class World:
     def open(self, can_mount: bool) -> None:
         """Creates the spaces, starts the gateways and connects the clients."""
         with self.cluster.connect("tcp") as connection:
-            for spec in ALL_SPACES:
+            for spec in self.all_spaces:
                 connection.space(
                     spec.name,
                     block_bytes=spec.block_bytes,
@@ -82,7 +87,7 @@ class World:
         self._start_gateways(can_mount)
         for name in ("tcp-1", "shm-1", "tcp-2"):
             connection = self.connect("shm" if name.startswith("shm") else "tcp")
-            client = RecordingClient(name, connection, ALL_SPACES, self.now, self.history)
+            client = RecordingClient(name, connection, self.all_spaces, self.now, self.history)
             self.clients.append(client)
         self._began = time.monotonic()
 

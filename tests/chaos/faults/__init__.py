@@ -7,7 +7,16 @@ from the `Random` that it is given. The next fault may begin before the cluster 
 from collections.abc import Callable
 from random import Random
 
-from tests.chaos.faults import absences, capacity, disk, gateways, leader, membership, partition
+from tests.chaos.faults import (
+    absences,
+    capacity,
+    disk,
+    gateways,
+    leader,
+    membership,
+    partition,
+    sickness,
+)
 from tests.chaos.world import World
 
 Fault = Callable[[World, Random], None]
@@ -31,6 +40,12 @@ FAULTS: dict[str, Fault] = {
     "sql_gateway": gateways.kill_sql_gateway,
     "mount": gateways.kill_mounts,
     "mount_pause": gateways.pause_mounts,
+    "hung_disk": sickness.hung_disk,
+    "slow_disk": sickness.slow_disk,
+    "stutter": sickness.stutter,
+    "wrong_clock": sickness.wrong_clock,
+    "full_file_system": sickness.full_file_system,
 }
+NEED_DISK = ("hung_disk", "slow_disk", "full_file_system")
 NEED_MOUNTS = ("mount", "mount_pause")
 NEED_NETWORK = ("partition", "leader_partition")

@@ -15,7 +15,8 @@ def replace_disk(world: World, random: Random) -> None:
     start_s = world.now()
     world.kill(node)
     world.note(f"delete the flash of {node.name}")
-    (node.folder / "flash").unlink()
+    flash = node.folder / "flash"
+    (flash.readlink() if flash.is_symlink() else flash).unlink()
     world.disk_losses.append(DiskLoss(start_s, world.now()))
     world.start(node)
     world.heal(REPAIR_QUIET_S)

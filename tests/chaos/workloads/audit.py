@@ -5,7 +5,6 @@ from __future__ import annotations
 from random import Random
 
 from tests.chaos.workloads.interface import Workload
-from tests.chaos.world import SPACES
 
 
 class Audit(Workload):
@@ -14,4 +13,4 @@ class Audit(Workload):
     def step(self, random: Random) -> None:
         client = random.choice(self.world.clients)
         read = client.get if random.random() < 0.75 else client.exists
-        read(random.choice(SPACES), self.world.keys.any_used(random, 24))
+        read(random.choice(self.world.spaces), self.world.keys.any_used(random, 24))

@@ -6,14 +6,13 @@ from random import Random
 
 from tests.chaos.history import SpaceSpec
 from tests.chaos.workloads.interface import Workload
-from tests.chaos.world import SPACES
 
 
 class Mixed(Workload):
     threads = 5
 
     def step(self, random: Random) -> None:
-        client, space = random.choice(self.world.clients), random.choice(SPACES)
+        client, space = random.choice(self.world.clients), random.choice(self.world.spaces)
         keys = self.world.keys.active(random, random.choice((1, 4, 8, 12)))
         kind = random.choices(("put", "delete", "get", "exists"), (8, 3, 6, 2))[0]
         if kind == "get":

@@ -9,7 +9,7 @@ from random import Random
 from threading import Barrier
 
 from tests.chaos.workloads.interface import Workload
-from tests.chaos.world import SPACES, World
+from tests.chaos.world import World
 
 _STEP_DEADLINE_S = 60
 
@@ -22,7 +22,11 @@ class Racing(Workload):
         self._racers = ThreadPoolExecutor(len(world.clients), "racer")
 
     def step(self, random: Random) -> None:
-        clients, window, space = self.world.clients, self.world.keys, random.choice(SPACES)
+        clients, window, space = (
+            self.world.clients,
+            self.world.keys,
+            random.choice(self.world.spaces),
+        )
         keys = window.active(random, random.choice((1, 3)))
         if random.random() < 0.7:
             random.choice(clients).delete(space, keys)

@@ -11,7 +11,7 @@ from random import Random
 
 from tests.chaos.history import SpaceSpec
 from tests.chaos.workloads.interface import Workload
-from tests.chaos.world import SPACES, World
+from tests.chaos.world import World
 
 _BATCH_KEYS = 10
 _BATCHES_MAX = 50
@@ -34,7 +34,7 @@ class Revival(Workload):
         now_s = self.world.now()
         if now_s >= self._next_batch_s and len(self._under_way) < _UNDER_WAY_MAX:
             self._next_batch_s = now_s + 0.3
-            self._under_way[self._life(random, random.choice(SPACES))] = now_s
+            self._under_way[self._life(random, random.choice(self.world.spaces))] = now_s
         life = min(self._under_way, key=self._under_way.__getitem__, default=None)
         if life is None or self._under_way[life] > now_s:
             return

@@ -15,7 +15,7 @@ from tests.chaos.gateways.process import VOLUME
 from tests.chaos.history import Violation
 from tests.chaos.volume_user import VolumeUser
 from tests.chaos.workloads.interface import Workload
-from tests.chaos.world import ALL_SPACES, World
+from tests.chaos.world import World
 
 _VOLUMES = {"mirrored": ("mirror:3", "shm"), "coded": ("ec:4+2", "tcp")}
 _TIMEOUTS = holdfast.Timeouts(metadata_s=1.5, file_s=3)
@@ -73,7 +73,7 @@ class Volumes(Workload):
 
     def check_last(self) -> list[Violation]:
         """The volumes still exist, so only garbage collection can remove their chunks."""
-        for spec in ALL_SPACES:
+        for spec in self.world.all_spaces:
             self._cluster.delete_space(spec.name)
         self.world.note("wait for the space of the deleted files")
         end_s = self.world.now() + _RECLAIM_DEADLINE_S
