@@ -97,9 +97,8 @@ def _return(
         slot = after.slot_of(known.id)
         previous = np.where(after.previous == slot, np.int32(HOLE), after.previous)
         after = settle(change, replace(after, previous=previous))
-    is_swapped = returning.incarnation != known.incarnation and returning.takes_durable
     if (
-        is_swapped
+        returning.takes_durable
         and after.durable
         and change.rules().recalls_old_disks
         and was_replaced(change.reader, known.id, returning.incarnation)

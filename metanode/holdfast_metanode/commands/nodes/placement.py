@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from holdfast_kvstore.cluster.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE, NodeState
 from holdfast_kvstore.errors import InvalidArgument, StaleEpoch
 from holdfast_kvstore.placement import split
 from holdfast_metanode.commands.operation import declare
@@ -46,17 +46,20 @@ def set_placement(change: Change, operation: records.SetPlacement) -> records.Re
 def moves_done(change: Change, operation: records.MovesDone) -> records.Result:
     """Records that a data node has finished copying groups from their previous owners.
 
-    It ignores groups that have been reassigned since the report, or that do not wait for this node.
+    It ignores groups that have been reassigned since the report, or that do not wait for this node,
+    and those that wait for a recalled node to be up.
     Raises NotFound, or StaleEpoch if the node's incarnation has changed.
     """
     before = change.map()
     node = before.node(operation.node)
     if node.incarnation != operation.incarnation:
         raise StaleEpoch(before.epoch, operation.epoch)
-    finished = []
+    finished, down = [], {it.id for it in before.nodes if it.state is NodeState.DOWN}
     for group in sorted(set(operation.groups)):
         found = change.move(group)
         if found is None or operation.epoch < found.since_epoch or node.id not in found.pending:
+            continue
+        if not down.isdisjoint(found.recalled):
             continue
         found.pending.remove(node.id)
         if found.pending:

@@ -9,7 +9,7 @@ from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, StaleEp
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import maintenance
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.topology.moving import settle, with_node
+from holdfast_metanode.state.topology.moving import restart_recalls, settle, with_node
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.meta_pb2 import MaintenanceRequest
 
@@ -39,6 +39,8 @@ def set_node_state(change: Change, operation: records.SetNodeState) -> records.R
     after = with_node(before, replace(node, state=wanted))
     if wanted is NodeState.OUT:
         after = settle(change, after)
+    elif wanted is NodeState.UP and after.durable and change.rules().recalls_old_disks:
+        restart_recalls(change, after, node.id)
     change.put_map(after)
     return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
 

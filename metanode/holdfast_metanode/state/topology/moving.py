@@ -108,6 +108,7 @@ def _move_durable(change: Change, before: ClusterMap, owners: Int32Array) -> Clu
         moves[group] = records.MoveRecord(since_epoch=after_epoch, pending=pending)
         if earlier is not None:
             moves[group].holders.extend(_holder_records(before, holders.ranks))
+            moves[group].recalled.extend(earlier.recalled)
     for group, record in moves.items():
         change.put_move(group, record)
     return settle(change, replace(before, epoch=after_epoch, owners=owners, previous=previous))
@@ -121,19 +122,33 @@ def recall(change: Change, value: ClusterMap, slot: int) -> ClusterMap:
     """
     previous = value.previous.copy()
     for group in range(value.group_count):
-        holders = GroupHolders.of(value, group, change.move(group))
+        earlier = change.move(group) or records.MoveRecord()
+        holders = GroupHolders.of(value, group, earlier)
         pending = [value.nodes[owner].id for owner in _nodes(holders.owners)]
         # A rank of 0 makes it a holder for every space, unless another holder needs that place.
-        for rank in range(holders.ranks.get(slot, value.width)):
+        for rank in range(value.width):
             ranks = holders.ranks | {slot: rank}
             row = replace(holders, ranks=ranks).previous_after(holders.owners)
-            if row is not None and pending:
+            if row is not None and _has_source(value, row, pending):
                 previous[group] = row
-                record = records.MoveRecord(since_epoch=value.epoch, pending=pending)
-                record.holders.extend(_holder_records(value, ranks))
+                record = records.MoveRecord(
+                    since_epoch=value.epoch,
+                    pending=pending,
+                    holders=_holder_records(value, ranks),
+                    recalled=sorted({*earlier.recalled, value.nodes[slot].id}),
+                )
                 change.put_move(group, record)
                 break
     return replace(value, previous=previous)
+
+
+def restart_recalls(change: Change, value: ClusterMap, node_id: int) -> None:
+    """Makes the owners copy again once a recalled node is up, as they could not ask it before."""
+    for group, record in list(change.moves()):
+        if node_id in record.recalled:
+            record.since_epoch = value.epoch
+            record.pending[:] = [node.id for node in value.owners_of(group)]
+            change.put_move(group, record)
 
 
 def _holder_records(value: ClusterMap, ranks: dict[int, int]) -> list[records.HolderRecord]:
