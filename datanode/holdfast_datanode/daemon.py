@@ -202,12 +202,7 @@ class DataNode:
             is_excluded=lambda: standing.is_excluded,
         )
         workers, lag_file, forecast = self._make_workers(node, view, membership, directory, trust)
-        probe = PeerProbe(node, view, PeerTickets(membership.peer_ticket).current)
-        never_paused, vitals = Jobs(), Vitals(probe, self._config.data_directory)
-        for job in (lag_file, *vitals.jobs):
-            never_paused.start(job)
-        never_paused.every("witness", membership.witness.store, _WITNESS_S)
-        parts.callback(never_paused.stop, _THREAD_STOP_S)
+        vitals = self._start_watches(parts, node, view, membership, lag_file)
         self._start_workers(parts, view, [*workers, marks] if restored else workers)
         # Shutdown runs these callbacks in reverse: stop heartbeats, leave the cluster, stop the
         # background work, and finish the requests in flight.
@@ -241,6 +236,18 @@ class DataNode:
             on_heard=trust.renew,
             take_denials=lambda: node.take_denials(),  # noqa: PLW0108
         )
+
+    def _start_watches(
+        self, parts: ExitStack, node: Node, view: View, membership: Membership, lag_file: LagFile
+    ) -> Vitals:
+        """Starts the jobs that a pause of the background work must not stop."""
+        probe = PeerProbe(node, view, PeerTickets(membership.peer_ticket).current)
+        jobs, vitals = Jobs(), Vitals(probe, self._config.data_directory)
+        for job in (lag_file, *vitals.jobs):
+            jobs.start(job)
+        jobs.every("witness", membership.witness.store, _WITNESS_S)
+        parts.callback(jobs.stop, _THREAD_STOP_S)
+        return vitals
 
     def _start_node(
         self,

@@ -129,6 +129,9 @@ METRICS = (
     Metric("flash_write_errors", "counter", "Failed flash writes"),
     Metric("flash_sync_errors", "counter", "Failed flash syncs"),
     Metric("flash_stalls", "counter", "Times that flash became unresponsive"),
+    Metric("flash_disk_writes", "counter", "Writes and syncs that the disk has ended"),
+    Metric("flash_disk_write_us", "counter", "Microseconds that those writes and syncs took"),
+    Metric("flash_waiting_us", "gauge", "Age of the oldest disk operation, in microseconds"),
     # Connections
     Metric("connections", "gauge", "Open connections"),
     Metric("connections_max", "gauge", "Limit on connections: serving.connections_max in effect"),

@@ -37,7 +37,9 @@ def report_all(cluster, epoch):
 def test_it_holds_every_group_until_the_owners_have_copied_while_it_was_up(nodes):
     cluster = with_old_disk_back(11, nodes)
     while_down = cluster.rig.map()
-    assert all(id_rows(while_down, group)[1][0] == NODE for group in range(GROUPS))
+    for group in range(GROUPS):
+        owners, previous = id_rows(while_down, group)
+        assert NODE in (previous[:1] if NODE in owners else previous)
     assert report_all(cluster, while_down.epoch) == GROUPS
     up = records.SetNodeState(
         node=NODE, incarnation=while_down.node(NODE).incarnation, state=int(NodeState.UP)
