@@ -224,7 +224,7 @@ class DataNode:
             found["connections_max"] = self._limits.connections_max
             found["is_encrypted"] = bool(self._master_keys)
             found["jobs"], found["is_flash_incomplete"] = self._jobs.report(), trust.is_recovering
-            found["vitals"] = vitals.measure(found)
+            found["vitals"] = vitals.measure(found, is_behind=not trust.is_current)
             found["rebuild_left_s"] = forecast.left_s(found["chunks_to_rebuild"])
             return found | {"flash_mark": marks.mark, "had_corruption": marks.had_corruption}
 

@@ -54,8 +54,8 @@ _LOAD_FIELDS = tuple(
     field.name for field in meta_pb2.NodeLoad.DESCRIPTOR.fields if field.message_type is None
 )
 
-OnHeard = Callable[[float, float, int], None]
-"""Receives the time at which a heartbeat was sent, the node lease in seconds, and the epoch."""
+OnHeard = Callable[[float, float, int, int], None]
+"""Receives the arguments of `Trust.renew`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -395,7 +395,7 @@ class Membership:
             self._join_again(self.identity, self._description)
             self._beat.set()  # The node counts as down until its next heartbeat.
         elif not reply.is_excluded:
-            self._on_heard(sent_s, reply.lease_ms / 1000, reply.epoch)
+            self._on_heard(sent_s, reply.lease_ms / 1000, reply.epoch, reply.up_since_epoch)
             view.shares.apply_totals(reply.demands)
         self._check_watch(view, reply)
 

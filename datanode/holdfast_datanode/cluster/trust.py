@@ -44,7 +44,7 @@ class Trust:
 
     Each answered heartbeat grants a node lease: a time in which the cluster cannot mark the node
     down. If the lease expires and the map changes before it is renewed, the node may have been
-    marked down and missed writes. Its state then falls to `BEHIND`.
+    marked down and missed writes. Its state then falls to `BEHIND`, unless the leader rules that out.
     """
 
     def __init__(
@@ -103,14 +103,15 @@ class Trust:
         """Whether the flash was replaced, and its durable records are not all rebuilt yet."""
         return self._state is SyncState.RECOVERING
 
-    def renew(self, sent_s: float, lease_s: float, epoch: int) -> None:
-        """Renews the node lease from the reply to a heartbeat that was sent at `sent_s`."""
+    def renew(self, sent_s: float, lease_s: float, epoch: int, up_since: int = 0) -> None:
+        """Renews the node lease from the reply to a heartbeat that was sent at `sent_s`. `up_since`
+        is an epoch from which the node has always been up, or 0 if the leader knows none."""
         with self._lock:
             if self._heard_epoch is None:
                 self.needed_epoch = epoch
             elif self._monotonic_s() > self._lease_until_s:
                 self.lapses += 1
-                if epoch != self._heard_epoch:
+                if epoch != self._heard_epoch and not 0 < up_since <= self._heard_epoch:
                     self._state = min(self._state, SyncState.BEHIND)
                     self.needed_epoch = epoch
             self._lease_until_s, self._heard_epoch = sent_s + lease_s, epoch

@@ -124,7 +124,7 @@ class Vitals:
         self._before: tuple[float, Mapping[str, Any]] = (time.monotonic(), {})
         self._disk_ms: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
 
-    def measure(self, stats: Mapping[str, Any]) -> pb.NodeVitals:
+    def measure(self, stats: Mapping[str, Any], *, is_behind: bool) -> pb.NodeVitals:
         now_s, (then_s, then) = time.monotonic(), self._before
         self._before = now_s, stats
 
@@ -141,5 +141,6 @@ class Vitals:
             is_flash_failed=bool(stats.get("flash_failed")),
             is_folder_full=self._folder.is_full,
             moved_bytes_per_s=sum(map(growth, _MOVED)) / max(now_s - then_s, 1e-3),
+            is_behind=is_behind,
             probes=self._probe.probes.values(),
         )

@@ -60,6 +60,8 @@ class FailureDetector:
         self.sickness = Sickness()
         self.out_at_once: frozenset[int] = frozenset()
         """The nodes that are marked out as soon as they are down."""
+        self.up_since: dict[int, int] = {}
+        """For each node that is up, the epoch from which this leader has always seen it up."""
 
     def start(self, now_ms: int) -> None:
         """Begins a term as the leader, which gives every node a new grace period."""
@@ -67,12 +69,14 @@ class FailureDetector:
         self._not_serving.clear()
         self._since_ms = now_ms
         self.sickness.clear()
+        self.up_since = {}
         self.out_at_once = frozenset()
 
     def resume(self, now_ms: int) -> None:
         """Resumes leadership after an interruption, during which heartbeats went to other members.
         Nodes that are up get a new grace period, and nodes that were down do not."""
         self._resumed_ms = now_ms
+        self.up_since = {}
 
     def stood_still(self, late_ms: int, now_ms: int) -> None:
         """Discounts the last `late_ms`, in which this member was paused and missed heartbeats."""
@@ -88,6 +92,7 @@ class FailureDetector:
         self._heard[node_id] = Heard(incarnation, now_ms, load, is_join=True)
         self._not_serving.add(node_id)
         self.sickness.restart(node_id)
+        self.up_since.pop(node_id, None)
 
     def hear(
         self,
@@ -148,11 +153,13 @@ class FailureDetector:
             self.spared = tuple(
                 node.id for node in silent if silent_ms[node.id] >= self._out_after_ms
             )
-        verdicts = []
+        verdicts, up_since, self.up_since = [], self.up_since, {}
         for node in cluster_map.nodes:
             state = self._state_of(node, silent_ms[node.id], now_ms)
             if state is not node.state:
                 verdicts.append(Verdict(node, state))
+            elif node.is_asked:
+                self.up_since[node.id] = up_since.get(node.id, cluster_map.epoch)
         return verdicts
 
     def holds(self, verdict: Verdict, now_ms: int) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node
 from holdfast_metanode.cluster.context import Ailment, MemberContext
@@ -15,6 +16,17 @@ _ADVICE = (
     "repair or replace the faulty part; a node that was taken out of service returns once it is "
     "healthy, and `holdfast node drain` empties one that had to stay"
 )
+
+
+class _Others(NamedTuple):
+    """The nodes that cannot make up for a sick one."""
+
+    away: set[int]
+    short: set[int]
+    """Those that lack chunks."""
+    behind: set[int]
+    """Those that are no witnesses. With a write quorum of 1, they cannot serve a read alone, and
+    cannot catch up without the sick node either."""
 
 
 class SickNodes:
@@ -65,13 +77,15 @@ class SickNodes:
         emptied = {node for node, load in loads.items() if load.is_flash_incomplete}
         # Only a new exclusion waits for repairs, as writes in flight can count as missing chunks.
         lacking = {node for node, load in loads.items() if load.chunks_to_rebuild}
+        behind = {node for node, it in vitals.items() if it.is_behind}
         reasons, replaced = {}, set()
         for node_id in sorted(sick, key=lambda it: (it not in before, _serves(sick[it]), it)):
             node, symptom = map_.node(node_id), sick[node_id]
-            behind = emptied | (lacking if node_id not in before and _serves(symptom) else set())
+            short = emptied | (lacking if node_id not in before and _serves(symptom) else set())
+            others = _Others(away, short, behind if _serves(symptom) else set())
             if 2 * len(sick) > len(map_.nodes):
                 reasons[node_id] = "most nodes are sick"
-            elif reason := _need_of(map_, node, symptom, (away, behind), schemes):
+            elif reason := _need_of(map_, node, symptom, others, schemes):
                 reasons[node_id] = reason
             else:
                 away.add(node_id)
@@ -90,19 +104,19 @@ def _need_of(
     map_: ClusterMap,
     node: Node,
     symptom: Symptom | None,
-    others: tuple[set[int], set[int]],
+    others: _Others,
     schemes: Sequence[spare.Scheme],
 ) -> str:
-    """Returns why a sick node must stay in service, or "". `others` has the nodes that are away,
-    and those that lack chunks."""
-    away, behind = others
+    """Returns why a sick node must stay in service, or ""."""
+    away = others.away
     if symptom and symptom.cause in (Cause.DISK_HUNG, Cause.DISK_SLOW) and not map_.durable:
         return "it serves its cache from memory"
     for scheme in schemes:
         data = f"data with redundancy {scheme.redundancy}"
         if not (scheme.redundancy.failures or _serves(symptom)):
             continue  # The node's part of this data is unavailable either way.
-        if not spare.is_readable_without(map_, node, away | behind, scheme):
+        unreliable = away | others.short | (others.behind if scheme.write_quorum == 1 else set())
+        if not spare.is_readable_without(map_, node, unreliable, scheme):
             return f"{data} could not be read without it"
         if not scheme.needs_all_owners:
             if not spare.is_writable_without(map_, node, away, scheme):

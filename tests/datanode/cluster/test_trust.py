@@ -59,3 +59,14 @@ def test_a_new_flash_is_recovering_over_restarts_until_it_is_repaired(tmp_path: 
     trust.note_repaired(9)
     node.start(tmp_path, is_new=False)
     assert node.told[0] == SyncState.BEHIND
+
+
+def test_a_lapse_does_not_count_if_the_leader_has_seen_the_node_up_throughout(tmp_path):
+    node = Node()
+    trust = node.start(tmp_path, is_new=True)
+    states = []
+    for epoch, up_since in [(3, 3), (5, 3), (7, 5), (9, 8)]:
+        node.now_s += 10
+        trust.renew(node.now_s, 2.0, epoch, up_since)
+        states.append(node.told[0])
+    assert states == [SyncState.CURRENT] * 3 + [SyncState.BEHIND]

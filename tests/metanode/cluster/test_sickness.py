@@ -201,6 +201,31 @@ def test_a_slow_node_returns_when_another_one_dies():
     assert leader.run(6) == {3: "DOWN"}
 
 
+@pytest.mark.parametrize(
+    ("space", "expected"), [(("mirror:2", 1), {}), (("mirror:3", 2), {2: "DOWN"})]
+)
+def test_a_slow_node_returns_while_a_restarted_one_needs_it_to_catch_up(space, expected):
+    leader = Leader(4, space)
+    leader.vitals[2] = SLOW_DISK
+    assert leader.run(20) == {2: "DOWN"}
+    leader.vitals[3] = {"is_behind": True}
+    assert leader.run(3) == expected
+    del leader.vitals[3]
+    assert leader.run(5) == {2: "DOWN"}
+
+
+def test_the_leader_knows_since_when_a_node_has_been_up():
+    leader = Leader(4)
+    leader.run(1)
+    first = leader.rig.map().epoch
+    leader.silent.add(3)
+    assert leader.run(5) == {3: "DOWN"}
+    assert leader.detector.up_since == dict.fromkeys((1, 2, 4), first)
+    leader.silent.clear()
+    assert leader.run(2) == {}
+    assert leader.detector.up_since == dict.fromkeys((1, 2, 4), first) | {3: first + 2}
+
+
 def test_data_without_redundancy_keeps_a_slow_node_but_not_a_hung_one():
     leader = Leader(4, ("single", 1), ("mirror:2", 1))
     leader.vitals[2] = SLOW_DISK

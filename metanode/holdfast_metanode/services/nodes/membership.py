@@ -191,6 +191,7 @@ class MembershipService(MembershipServicer):
             unknown=join_again,
             lease_ms=lease_ms if counts else 0,
             is_excluded=is_excluded,
+            up_since_epoch=member.detector.up_since.get(node.id, 0) if node.is_asked else 0,
             time_ms=0 if member.clock.is_in_doubt else member.clock.unix_ms(),
             client_share=sickness.client_share,
             has_usage=has_usage,
