@@ -1,4 +1,4 @@
-"""A cluster on the oldest supported kernel, imitated by a seccomp filter in a child process."""
+"""A cluster on the oldest kernel that is not refused, imitated by a seccomp filter."""
 
 from __future__ import annotations
 

@@ -18,6 +18,8 @@ from holdfast_kvstore.policies import TIMES
 _IO_URING_SETUP = 425
 """Number of the system call on every architecture (since Linux 5.1)."""
 _PARAMS_BYTES = 120
+_FEATURES_OFFSET, _FEATURE_EXT_ARG = 20, 1 << 8
+"""The offset of `features` in `struct io_uring_params`, and the bit that flash needs."""
 _UNSYNCHRONISED = 0x40
 _TIMEX_BYTES = 208
 _STATUS_OFFSET = 40
@@ -34,7 +36,10 @@ def check_io_uring() -> list[Finding]:
     descriptor = library.syscall(_IO_URING_SETUP, 1, parameters)
     if descriptor >= 0:
         os.close(descriptor)
-        return [fine("io_uring", "usable")]
+        if ctypes.c_uint32.from_buffer(parameters, _FEATURES_OFFSET).value & _FEATURE_EXT_ARG:
+            return [fine("io_uring", "usable")]
+        advice = "flash I/O falls back to threads, which use more CPU: upgrade to Linux 5.11"
+        return [note("io_uring", "too old", advice)]
     code = ctypes.get_errno()
     name = errno.errorcode.get(code, str(code))
     return [

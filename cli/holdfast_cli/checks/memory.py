@@ -11,6 +11,7 @@ from holdfast.errors import HoldfastError
 from holdfast_cli.checks.finding import Finding, fine, note, problem
 from holdfast_cli.output.console import human_bytes
 from holdfast_kvstore.runtime.files import read_value
+from holdfast_kvstore.runtime.memfd import has_write_seals
 from holdfast_kvstore.runtime.memory_room import (
     CONTROL_GROUPS,
     OWN_CONTROL_GROUPS,
@@ -61,6 +62,9 @@ def _sealed_memory() -> Finding:
             f"cannot create a sealed memfd: {error}",
             "memfd_create is needed (Linux 3.17, not blocked by a sandbox); TCP works without it",
         )
+    if not has_write_seals():
+        text = "this kernel lacks F_SEAL_FUTURE_WRITE, so no data node can start"
+        return problem("shared memory", text, "upgrade to Linux 5.10 or newer")
     return fine("shared memory", "usable")
 
 

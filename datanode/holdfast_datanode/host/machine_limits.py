@@ -1,7 +1,8 @@
-"""Checks at startup what the machine offers: memory, file descriptors and RDMA ports."""
+"""Checks at startup what the machine offers: its kernel, memory, descriptors and RDMA ports."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -12,6 +13,7 @@ import structlog
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition
 from holdfast_kvstore.runtime.cores import default_reactors, usable_cores
+from holdfast_kvstore.runtime.memfd import has_write_seals
 from holdfast_kvstore.runtime.memory_room import (
     CONTROL_GROUPS,
     MEMINFO,
@@ -74,6 +76,16 @@ def serving_limits(
     pairs = min(connections, spare_bytes // 2 // _PAIR_BYTES, _NODE_PAIRS_MAX)
     pairs_max = config.rdma.pairs_max or max(_REACTOR_PAIRS_MIN, pairs // reactors)
     return ServingLimits(reactors, connections, pairs_max)
+
+
+def check_kernel() -> None:
+    """Raises ConfigInvalid if the kernel is too old for the arena. The feature decides, and not the
+    release, because distributions backport it."""
+    if not has_write_seals():
+        raise ConfigInvalid(
+            f"Linux {os.uname().release} is too old for a data node, because it lacks "
+            "F_SEAL_FUTURE_WRITE: upgrade to Linux 5.10 or newer"
+        )
 
 
 def check_memory(

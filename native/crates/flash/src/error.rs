@@ -34,7 +34,7 @@ pub enum FlashError {
     /// The file system has no room for the store's file.
     #[error(
         "not enough disk space for the {bytes} bytes of {path}: {source}; free some space or \
-         configure a smaller store, then preallocate the file with `fallocate -l {bytes} {path}`"
+         configure a smaller store"
     )]
     NoSpace {
         /// Path of the file.
@@ -43,6 +43,18 @@ pub enum FlashError {
         bytes: u64,
         /// The error from the operating system.
         source: io::Error,
+    },
+    /// The drive cannot read and write single pages.
+    #[error(
+        "{path} is on a drive with logical sectors of {sector_bytes} bytes, and flash needs 4096 \
+         or fewer; use another drive, or reformat this one, which erases it (`nvme id-ns -H` lists \
+         its formats, and `nvme format --lbaf` sets one)"
+    )]
+    SectorSize {
+        /// The path of the file or device.
+        path: PathBuf,
+        /// The drive's logical sector size.
+        sector_bytes: usize,
     },
     /// The kernel refuses io_uring.
     #[error("cannot create an io_uring: {source}; use threaded disk I/O instead")]

@@ -1,12 +1,13 @@
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::FlashError;
+use crate::layout::PAGE_BYTES;
 
 /// How long to wait for a process that has just exited to release the file's lock.
 const LOCK_DEADLINE: Duration = Duration::from_secs(3);
@@ -24,8 +25,8 @@ pub struct DiskFile {
 /// Opens a block device or a file. A file is created if necessary, and `bytes` are preallocated.
 ///
 /// # Errors
-/// Returns [`FlashError::NoSpace`] if the file system is full, or another error if a system call
-/// fails.
+/// Returns [`FlashError::NoSpace`] if the file system is full, [`FlashError::SectorSize`] for an
+/// unsuitable drive, or another error if a system call fails.
 pub fn open_file(path: &Path, bytes: u64) -> Result<DiskFile, FlashError> {
     let refused = |step, source| FlashError::File {
         path: path.to_owned(),
@@ -36,6 +37,11 @@ pub fn open_file(path: &Path, bytes: u64) -> Result<DiskFile, FlashError> {
     let kind = file
         .metadata()
         .map_err(|source| refused("look at", source))?;
+    // Rewriting part of a larger sector could tear synced pages beside it in a power failure.
+    if let Some(sector_bytes) = sector_bytes(&kind).filter(|it| *it > PAGE_BYTES) {
+        let path = path.to_owned();
+        return Err(FlashError::SectorSize { path, sector_bytes });
+    }
     if kind.file_type().is_file() && kind.len() < bytes {
         allocate(&file, bytes).map_err(|source| match source.raw_os_error() {
             Some(libc::ENOSPC | libc::EDQUOT | libc::EFBIG) => FlashError::NoSpace {
@@ -111,11 +117,44 @@ fn lock(file: File) -> io::Result<File> {
     }
 }
 
+/// Returns the logical sector size of a device, or of the device below a file, if sysfs has it.
+fn sector_bytes(found: &Metadata) -> Option<usize> {
+    let device = match found.file_type().is_block_device() {
+        true => found.rdev(),
+        false => found.dev(),
+    };
+    let (major, minor) = (libc::major(device), libc::minor(device));
+    // A partition has no queue of its own.
+    ["queue", "../queue"].iter().find_map(|queue| {
+        let path = format!("/sys/dev/block/{major}:{minor}/{queue}/logical_block_size");
+        fs::read_to_string(path).ok()?.trim().parse().ok()
+    })
+}
+
 fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     let length = libc::off_t::try_from(bytes).map_err(|_| io::ErrorKind::InvalidInput)?;
     // SAFETY: `file` is an open descriptor, and the call takes no pointers.
-    match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
+    if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } == 0 {
+        return Ok(());
     }
+    match io::Error::last_os_error() {
+        error if error.kind() == io::ErrorKind::Unsupported => extend_sparsely(file, bytes),
+        error => Err(error),
+    }
+}
+
+/// Extends a file on a file system that cannot reserve space, if the space is free now.
+fn extend_sparsely(file: &File, bytes: u64) -> io::Result<()> {
+    // SAFETY: The structure is plain data, which the call fills in for an open descriptor.
+    let (result, room) = unsafe {
+        let mut room: libc::statvfs = std::mem::zeroed();
+        (libc::fstatvfs(file.as_raw_fd(), &raw mut room), room)
+    };
+    let missing_bytes = bytes.saturating_sub(file.metadata()?.blocks() * 512);
+    // Some file systems report no size at all.
+    let is_known = result == 0 && room.f_blocks > 0;
+    if is_known && room.f_bavail.saturating_mul(room.f_frsize) < missing_bytes {
+        return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+    }
+    file.set_len(bytes)
 }

@@ -70,8 +70,8 @@ impl UringDisk {
     /// Opens `path` (see [`open_file`]) with a ring for about `operations_max` operations.
     ///
     /// # Errors
-    /// Fails like [`open_file`], or if the kernel refuses io_uring ([`super::ThreadDisk`] works
-    /// then).
+    /// Fails like [`open_file`], or if the kernel's io_uring is forbidden or too old
+    /// ([`super::ThreadDisk`] works then).
     pub fn open(path: &Path, bytes: u64, operations_max: u32) -> Result<Self, FlashError> {
         let opened = open_file(path, bytes)?;
         let refused = |source| FlashError::Ring { source };
@@ -80,6 +80,10 @@ impl UringDisk {
             .setup_cqsize(entries * 2)
             .build(entries)
             .map_err(refused)?;
+        // `wait` passes a timeout, which needs Linux 5.11. All else that is used here is older.
+        if !ring.params().is_feature_ext_arg() {
+            return Err(refused(io::ErrorKind::Unsupported.into()));
+        }
         ring.submitter()
             .register_files(&[opened.file.as_raw_fd()])
             .map_err(refused)?;

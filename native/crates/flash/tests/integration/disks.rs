@@ -183,7 +183,7 @@ fn a_file_that_finds_no_room_says_what_to_do() {
     let error = ThreadDisk::open(&folder.file(), 1 << 60, 1).err();
     let error = error.expect("no file system has an exbibyte");
     assert!(matches!(error, FlashError::NoSpace { .. }), "{error}");
-    assert!(error.to_string().contains("fallocate -l"));
+    assert!(error.to_string().contains("free some space"));
 }
 
 #[test]
