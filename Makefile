@@ -129,7 +129,7 @@ test-kubernetes: install build/release-5eaaf4c0.stamp  ## the chart and the CSI 
 
 test-full: export HOLDFAST_FULL := 1
 test-full: programs-full  ## everything, with the long passes: tests, the demo, chaos, the whole rig, all engine cases
-	@$(MAKE) --keep-going test test-programs test-kubernetes demo chaos rig rig-pyverbs test-engines test-aarch64
+	@$(MAKE) --keep-going test test-programs test-kubernetes demo chaos rig rig-oldest rig-pyverbs test-engines test-aarch64
 
 programs-test: build/venv.stamp
 	@$(PYTHON) -m ops.programs test || echo "the tests that need these programs will fail"
@@ -186,7 +186,7 @@ test-engines-core: install engines-vllm  ## the engine cases that CI runs
 	@$(PYTHON) -m tests.engines.real --core
 
 # RIG= options, as "--only verbs_write", "--guests 2" or "--keep".
-.PHONY: rig rig-core rig-pyverbs
+.PHONY: rig rig-core rig-pyverbs rig-oldest
 rig: build/debian-python.stamp  ## RDMA's scenarios in virtual machines with soft-RoCE (RIG=); writes build/rig.json
 	@$(DEBIAN_PYTHON) -m ops.soft_roce $(RIG)
 
@@ -194,6 +194,12 @@ rig_core := rdma_conformance rdma_blocks rdma_no_late_bytes rdma_node_killed rdm
 
 rig-core: build/debian-python.stamp  ## the RDMA scenarios that CI runs
 	@$(DEBIAN_PYTHON) -m ops.soft_roce $(rig_core:%=--only %)
+
+rig_oldest := flash_and_mount rdma_blocks rdma_volumes rdma_port_down
+
+rig-oldest: build/debian-python.stamp  ## a cluster on the oldest supported kernel, Debian 11's Linux 5.10
+	@$(DEBIAN_PYTHON) -m ops.soft_roce --kernel linux-image-amd64@bullseye --out build/rig-oldest.json \
+		$(rig_oldest:%=--only %)
 
 rig-pyverbs: install
 	@$(PYTHON) -m ops.soft_roce --pyverbs 59.0 --out build/rig-pyverbs.json $(RIG)

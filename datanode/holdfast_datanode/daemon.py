@@ -29,7 +29,13 @@ from holdfast_datanode.cluster.view import View
 from holdfast_datanode.cluster.vitals import PeerProbe, Vitals
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_datanode.host.drive import check_unused
-from holdfast_datanode.host.machine_limits import check_memory, log_rdma_ports, serving_limits
+from holdfast_datanode.host.machine_limits import (
+    check_kernel,
+    check_memory,
+    log_rdma_ports,
+    serving_limits,
+)
+from holdfast_datanode.host.rdma_port_watch import RdmaPortWatch
 from holdfast_datanode.host.readiness import announce, announce_stop, reserve_address, taking_long
 from holdfast_datanode.identity import DataDirectory, Identity, identity_on_flash
 from holdfast_datanode.metrics import DataNodeCollector
@@ -122,6 +128,7 @@ class DataNode:
     def _compose(self, parts: ExitStack) -> None:
         config = self._config
         self._limits = serving_limits(config, raise_descriptor_limit(), room_for_memory())
+        check_kernel()
         check_memory(config)
         if config.metrics.listen is not None:
             # Check the metrics port early. If the node failed on it after joining, each restart by
@@ -152,7 +159,8 @@ class DataNode:
         )
         self._take_part(parts, node, view, membership, directory, is_new=identity != known)
         self._await_view(view)
-        metrics = self._start_metrics(parts, node, view, membership)
+        ports = parts.enter_context(RdmaPortWatch(node))
+        metrics = self._start_metrics(parts, node, view, membership, ports)
         host, _ = split_address(self._config.listen)
         log_rdma_ports(node.rdma_devices, self._config.rdma.device, host)
         if config.rdma.enabled and not config.offers_rdma:
@@ -394,7 +402,7 @@ class DataNode:
         check_cluster_level(view.map.level)
 
     def _start_metrics(
-        self, parts: ExitStack, node: Node, view: View, membership: Membership
+        self, parts: ExitStack, node: Node, view: View, membership: Membership, ports: RdmaPortWatch
     ) -> str:
         listen = self._config.metrics.listen
         if listen is None:
@@ -405,6 +413,7 @@ class DataNode:
                 "connections_max": self._limits.connections_max,
                 "map_epoch": view.epoch,
                 "heartbeats_failed": membership.heartbeats_failed,
+                **ports.metric_values(),
             }
             if (expiry_s := self._tls.expiry_s) is not None:
                 values["certificate_days_left"] = (expiry_s - time.time()) / 86_400

@@ -162,6 +162,8 @@ METRICS = (
     # RDMA
     Metric("rdma_opened", "counter", "RDMA queue pairs opened"),
     Metric("rdma_failures", "counter", "RDMA queue pairs that failed"),
+    Metric("rdma_port_failures", "counter", "Times that an RDMA port or device failed"),
+    Metric("rdma_port_down", "gauge", "1 while an RDMA port that failed is down", ("port",)),
     Metric("rdma_work_requests", "counter", "RDMA work requests posted"),
     Metric("rdma_wakes", "counter", "Wakeups by RDMA completion events"),
     Metric("rdma_bytes_written", "counter", "Bytes written to clients' memory by RDMA"),

@@ -13,7 +13,7 @@ from ops.soft_roce.fault import RigError, run
 from ops.soft_roce.packages import download
 
 MODULES = (
-    *("virtio_pci", "virtio_blk", "ext4", "9pnet_virtio", "9p", "virtio_net", "veth"),
+    *("virtio_pci", "virtio_blk", "ext4", "9pnet_virtio", "9p", "virtio_net", "veth", "fuse"),
     # rxe asks the kernel for "crc32" by name, which loads nothing by itself here.
     *("crc32_generic", "ib_uverbs", "rdma_ucm", "ib_umad", "rdma_rxe"),
 )

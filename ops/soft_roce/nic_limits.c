@@ -10,6 +10,7 @@
 
 /* Offsets in the structures of libibverbs' stable interface. */
 #define FIELD(structure, offset) (*(uint32_t *)((char *)(structure) + (offset)))
+#define DEVICE_MAX_MR_SIZE(attributes) (*(uint64_t *)((char *)(attributes) + 80))
 #define DEVICE_MAX_SGE(attributes) FIELD(attributes, 120)
 #define DEVICE_MAX_SGE_RD(attributes) FIELD(attributes, 124)
 #define DEVICE_MAX_SRQ(attributes) FIELD(attributes, 212)
@@ -22,10 +23,12 @@
 static int (*real_query_device)(void *, void *);
 static void *(*real_create_qp)(void *, void *);
 static void *(*real_create_srq)(void *, void *);
+static void *(*real_reg_mr_iova2)(void *, void *, uint64_t, uint64_t, unsigned int);
 
 static int query_device(void *context, void *attributes) {
     int result = real_query_device(context, attributes);
     DEVICE_MAX_SGE(attributes) = DEVICE_MAX_SGE_RD(attributes) = SGE_MAX;
+    DEVICE_MAX_MR_SIZE(attributes) = REGION_BYTES_MAX;
     if (!HAS_SRQ)
         DEVICE_MAX_SRQ(attributes) = DEVICE_MAX_SRQ_WR(attributes) = 0;
     return result;
@@ -41,6 +44,13 @@ static void *create_srq(void *domain, void *attributes) {
     if (!HAS_SRQ)
         SRQ_MAX_WR(attributes) = TOO_MANY;
     return real_create_srq(domain, attributes);
+}
+
+/* A range that wraps around gets EINVAL, which is what drivers return beyond max_mr_size. */
+static void *reg_mr_iova2(void *domain, void *start, uint64_t bytes, uint64_t iova,
+                          unsigned int access) {
+    return real_reg_mr_iova2(domain, start, bytes > REGION_BYTES_MAX ? UINT64_MAX : bytes, iova,
+                             access);
 }
 
 static int equal(const char *one, const char *other) {
@@ -66,5 +76,6 @@ uintptr_t la_symbind64(Elf64_Sym *symbol, unsigned int index, uintptr_t *from, u
     WRAP(query_device)
     WRAP(create_qp)
     WRAP(create_srq)
+    WRAP(reg_mr_iova2)
     return symbol->st_value;
 }

@@ -24,11 +24,14 @@ class Nic:
     inline_bytes_max: int
     scatter_entries_max: int
     has_shared_receive_queues: bool
+    region_bytes_max: int = 1 << 39
 
 
 BROADCOM = Nic("bnxt_re", 96, 6, has_shared_receive_queues=True)
 INTEL_E810 = Nic("irdma", 101, 13, has_shared_receive_queues=False)
-NICS = (BROADCOM, INTEL_E810)
+SMALL_REGIONS = Nic("small", 96, 6, has_shared_receive_queues=True, region_bytes_max=4 << 20)
+"""No real NIC, but one whose `max_mr_size` a guest's memory can exceed."""
+NICS = (BROADCOM, INTEL_E810, SMALL_REGIONS)
 
 
 def compile_library(nic: Nic, folder: Path) -> Path:
@@ -37,6 +40,7 @@ def compile_library(nic: Nic, folder: Path) -> Path:
     limits = (
         f"-DINLINE_BYTES_MAX={nic.inline_bytes_max}",
         f"-DSGE_MAX={nic.scatter_entries_max}",
+        f"-DREGION_BYTES_MAX={nic.region_bytes_max}ull",
         f"-DHAS_SRQ={int(nic.has_shared_receive_queues)}",
     )
     options = ("-std=gnu23", "-O1", "-shared", "-fPIC", "-nostdlib", "-fno-stack-protector")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
 from ops.soft_roce.fault import RigError, run
@@ -20,6 +21,7 @@ GUEST_PACKAGES = (
 DEBIAN_MODULES = Path("/usr/lib/python3/dist-packages")
 """Where python3-pyverbs lies."""
 APT = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-o", "DPkg::Lock::Timeout=300")
+DEBIAN = "http://deb.debian.org/debian"
 INSTALL_LIMIT_S = 900.0
 ASK_LIMIT_S = 60.0
 
@@ -69,42 +71,49 @@ def download(package: str, folder: Path) -> Path:
     """Fetches the newest version of a package into `folder` without installing it.
 
     A package that only names another one, as linux-image-amd64 does, stands for that one.
+    PACKAGE@RELEASE, as in linux-image-amd64@bullseye, takes it from another release of Debian.
     """
+    package, _, release = package.partition("@")
     if os.geteuid() == 0:
         run((*APT, "update"), INSTALL_LIMIT_S)  # an old list names versions that are gone
-    named = run(("apt-cache", "depends", "--important", package), ASK_LIMIT_S)
-    depends = [line.split()[-1] for line in named.splitlines() if "Depends: linux-image-" in line]
-    wanted = depends[0] if depends else package
-    folder.mkdir(parents=True, exist_ok=True)
-    # Whoever downloads as root does so as another user, who may not be allowed into this folder.
-    sandbox = ("-o", "APT::Sandbox::User=root") if os.geteuid() == 0 else ()
-    run((*APT, *sandbox, "download", wanted), INSTALL_LIMIT_S, folder)
+    with _own_lists(f"deb {DEBIAN} {release} main") if release else nullcontext(()) as options:
+        named = run(("apt-cache", *options, "depends", "--important", package), ASK_LIMIT_S)
+        depends = [it.split()[-1] for it in named.splitlines() if "Depends: linux-image-" in it]
+        wanted = depends[0] if depends else package
+        folder.mkdir(parents=True, exist_ok=True)
+        # As root, apt downloads as another user, who may not be allowed into this folder.
+        sandbox = ("-o", "APT::Sandbox::User=root") if os.geteuid() == 0 else ()
+        run((*APT, *options, *sandbox, "download", wanted), INSTALL_LIMIT_S, folder)
     (archive,) = folder.glob(f"{wanted}_*.deb")
     return archive
 
 
 def unpack_source(package: str, target: Path) -> None:
-    """Fetches a source package from this machine's mirror of Debian, and unpacks it as `target`.
-
-    Most machines list no sources. This uses lists of its own, and leaves apt's settings alone.
-    """
+    """Fetches a source package from this machine's mirror of Debian, and unpacks it as `target`."""
     form = "deb-src $(REPO_URI) $(RELEASE) $(COMPONENT)"
     if os.geteuid() == 0:
         run((*APT, "update"), INSTALL_LIMIT_S)  # a mirror is known by its list of packages
     ask = ("apt-get", "indextargets", "--format", form, "Created-By: Packages", "Origin: Debian")
-    mirrors = run(ask, ASK_LIMIT_S)
+    with _own_lists(run(ask, ASK_LIMIT_S)) as options, tempfile.TemporaryDirectory() as scratch:
+        folder = Path(scratch)
+        run((*APT, *options, "source", "--download-only", package), INSTALL_LIMIT_S, folder)
+        (description,) = folder.glob("*.dsc")
+        run(("dpkg-source", "--no-copy", "--extract", str(description), str(target)), ASK_LIMIT_S)
+
+
+@contextmanager
+def _own_lists(sources: str) -> Iterator[tuple[str, ...]]:
+    """Yields the options with which apt uses `sources`. The machine's settings stay as they are."""
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
         (folder / "lists/partial").mkdir(parents=True)
-        (folder / "sources.list").write_text(mirrors)
+        (folder / "sources.list").write_text(sources)
         settings = (
             f"Dir::Etc::SourceList={folder}/sources.list",
             f"Dir::Etc::SourceParts={os.devnull}",
             f"Dir::State::Lists={folder}/lists",
             f"Dir::Cache={folder}",
         )
-        apt = (*APT, *(f"--option={setting}" for setting in settings))
-        run((*apt, "update"), INSTALL_LIMIT_S)
-        run((*apt, "source", "--download-only", package), INSTALL_LIMIT_S, folder)
-        (description,) = folder.glob("*.dsc")
-        run(("dpkg-source", "--no-copy", "--extract", str(description), str(target)), ASK_LIMIT_S)
+        options = tuple(f"--option={setting}" for setting in settings)
+        run((*APT, *options, "update"), INSTALL_LIMIT_S)
+        yield options

@@ -84,6 +84,9 @@ class Card(Event):
         self.name = name
         self.number = number
         self.pinned: SimpleQueue[object] = SimpleQueue()
+        self.region_bytes_max = 1 << 30
+        self.events = Event()
+        self.event_descriptor, self.take_events = self.events.descriptor, self.events.take_all
 
     def register(self, _address: int, _nbytes: int, *, readonly: bool) -> object:
         outcome = self.pinned.get(timeout=PATIENCE_S)
@@ -254,6 +257,29 @@ def test_the_limit_on_locked_memory_is_blamed_only_when_it_is_the_cause(
     link.give(("register", number, 4096, 4096, False, False))
     word, _, why = link.next_word()
     assert (word, "ulimit" in why) == ("not_registered", is_limit)
+
+
+def test_a_region_beyond_the_limit_of_the_nic_is_named_as_that(drivers):
+    link, each = drivers()
+    number = link.open_pair()
+    each._devices["card0"].pinned.put(OSError(errno.ENOMEM, os.strerror(errno.ENOMEM)))
+    link.give(("register", number, 4096, 2 << 30, False, False))
+    word, _, why = link.next_word()
+    assert word == "not_registered" and "max_mr_size is 1073741824" in why and "ulimit" not in why
+
+
+def test_a_port_that_fails_ends_its_own_queue_pairs_and_is_reported_once(drivers, caplog):
+    link, each = drivers()
+    link.open_pair()
+    events = each._devices["card0"].events
+    for event in ((1, None), (2, "port 2 is down"), (1, "port 1 is down"), (1, "port 1 is down")):
+        events.give(event)
+    assert link.next_word() == ("failed", 1, "port 1 is down")
+    events.give((1, None))
+    events.give((0, "it was reset"))
+    assert link.next_word() == ("failed", 1, "card0 has failed: it was reset")
+    said = ["port 2 is down", "port 1 is down", "RDMA port card0:1 is active again"]
+    assert caplog.messages == said
 
 
 def test_a_child_opens_devices_that_was_forked_while_its_parent_did() -> None:

@@ -96,4 +96,5 @@ def test_the_declarations_match_the_statistics_of_the_native_node(tmp_path: Path
         node.stop(0)
     declared = {metric.name for metric in METRICS if not metric.labels}
     of_daemon = {"connections_max", "map_epoch", "heartbeats_failed", "certificate_days_left"}
+    of_daemon.add("rdma_port_failures")
     assert declared - of_daemon == set(map(metric_name, statistics))

@@ -91,6 +91,7 @@ def test_a_kernel_without_write_seals_is_refused_as_too_old(tmp_path: Path) -> N
     assert "upgrade to Linux 5.10 or newer" in error_with_library(tmp_path, SEALS_OF_5_0)
 
 
+@pytest.mark.full
 def test_flash_works_on_a_file_system_without_fallocate(tmp_path: Path) -> None:
     with drive(tmp_path, 4096) as device:
         assert error_on_file_system(tmp_path, device, "-t", "ext2") == ""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
+from dataclasses import asdict
 
 from ops.soft_roce.cluster import PAIRS_MAX, serving_cluster
 from ops.soft_roce.device import RdmaDevice
-from ops.soft_roce.nic_limits import BROADCOM, INTEL_E810, Nic, limited_like
+from ops.soft_roce.nic_limits import BROADCOM, INTEL_E810, SMALL_REGIONS, Nic, limited_like
+from ops.soft_roce.waiting import wait_for
 from tests.rdma.blocks_over_rdma import LIMIT_S, over_rdma, store_and_read
 from tests.rdma.other_caller import other_caller
 
@@ -19,6 +22,26 @@ queue = cq.CQ(context, 16)
 cap = qp.QPCap(max_inline_data=int(sys.argv[2]))
 qp.QP(pd.PD(context), qp.QPInitAttr(qp_type=2, scq=queue, rcq=queue, cap=cap))
 """
+REGISTER_LARGE_REGION = """
+import json, logging, sys
+from ops.soft_roce.cluster import ClusterAccess
+logging.basicConfig()
+with ClusterAccess(**json.load(sys.stdin)).connect("rdma") as connected:
+    connected.space("large", block_bytes=4096, create=True).allocate(8 << 20).close()
+"""
+
+
+def scenario_rdma_region_limit(device: RdmaDevice) -> None:
+    """Beyond `max_mr_size`, both sides name that limit."""
+    with limited_like(SMALL_REGIONS), serving_cluster(device.address, data_nodes=1) as cluster:
+        log = cluster.data_nodes[0].log_path
+        wait_for("the node's warning", lambda: "RDMA is unavailable" in log.read_text(), LIMIT_S)
+        assert "at most 4194304 bytes in one region (max_mr_size)" in log.read_text()
+        command, access = (sys.executable, "-c", REGISTER_LARGE_REGION), asdict(cluster.access)
+        ended = subprocess.run(
+            command, input=json.dumps(access), capture_output=True, text=True, timeout=LIMIT_S
+        )
+        assert ended.returncode == 0 and "max_mr_size is 4194304" in ended.stderr, ended.stderr
 
 
 def scenario_rdma_broadcom_limits(device: RdmaDevice) -> None:

@@ -48,8 +48,10 @@ class Device:
         self.context = verbs.device.Context(name=name)
         attributes = self.context.query_device()
         self.reads_max = max(1, min(attributes.max_qp_rd_atom, attributes.max_qp_init_rd_atom, 16))
+        self.region_bytes_max: int = attributes.max_mr_size
         self.domain = verbs.pd.PD(self.context)
         self._borrowed = borrow_domain(verbs, self.context, self.domain)
+        self.event_descriptor = self._borrowed.event_descriptor
         with _opening:
             self._channel, self.descriptor = open_channel(verbs, self.context)
         self._completions_max = min(COMPLETIONS_MAX, attributes.max_cqe)
@@ -95,6 +97,10 @@ class Device:
             ended += entries
             if count < _BATCH:
                 return ended
+
+    def take_events(self) -> list[tuple[int, str | None]]:
+        """Returns each port that has failed, with the reason, or has become active, with None."""
+        return self._borrowed.take_events(self.name)
 
     def close(self) -> None:
         """Closes the device, including the memory registrations that are still in use."""

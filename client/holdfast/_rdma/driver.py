@@ -16,7 +16,7 @@ from typing import Any
 from holdfast._memory import cuda_driver
 from holdfast._memory.region import PIN_S
 from holdfast._rdma.device import Device
-from holdfast._rdma.port_chooser import PortChooser, Route
+from holdfast._rdma.port_chooser import PortChooser, PortName, Route
 from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, Port, QueuePair
 from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
@@ -29,6 +29,8 @@ _POLL_S = 1.0
 """The longest time that the driver's thread sleeps without an event."""
 _DRAIN_S = 1.0
 """How long to wait for a failed queue pair to flush its posted receives."""
+_WHOLE_DEVICE = 0
+"""The port number in an event that concerns the device itself."""
 _LOCK_MORE = ": raise the locked memory limit (`ulimit -l`)"
 _ADVICE: dict[int | None, str] = {
     errno.ENOMEM: _LOCK_MORE,
@@ -109,6 +111,8 @@ class RdmaDriver:
         """Queue pairs that have received nothing yet."""
         self._kept_from: frozenset[tuple[str, int]] = frozenset()
         """The (device name, GPU number) pairs where the device must not access the GPU."""
+        self._down: dict[PortName, str] = {}
+        """The ports that have failed and not returned, each with its message."""
         self._searches = Searches()
         self._poller = select.epoll()
         self._poller.register(self._link.event_fd(), select.EPOLLIN)
@@ -191,7 +195,7 @@ class RdmaDriver:
             if descriptor == self._searches.descriptor:
                 self._take_searches()
             elif device := self._by_descriptor.get(descriptor):
-                self._take_or_lose(device, events, batch)
+                self._take_or_lose(device, descriptor, events, batch)
         # Report and fetch everything in one native call. Each call releases the GIL, and getting it
         # back from a busy thread takes 5 ms.
         for command in self._link.exchange(batch.wakes, batch.messages):
@@ -200,21 +204,47 @@ class RdmaDriver:
             self._link.failed(pair, why)
         self._end_drained(time.monotonic())
 
-    def _take_or_lose(self, device: Device, events: int, batch: CompletionBatch) -> None:
+    def _take_or_lose(
+        self, device: Device, descriptor: int, events: int, batch: CompletionBatch
+    ) -> None:
         if events & (select.EPOLLERR | select.EPOLLHUP):
             self._lose(device, "the device was reset or removed", batch)
             return
         try:
-            self._take(device, batch)
+            if descriptor == device.event_descriptor:
+                self._take_events(device, batch)
+            else:
+                self._take(device, batch)
         except Exception as error:
             self._lose(device, str(error), batch)
+
+    def _take_events(self, device: Device, batch: CompletionBatch) -> None:
+        """Fails the queue pairs of a port that has gone down, which would otherwise time out.
+        Raises OSError if the whole device has failed."""
+        self._searches.forget(device.name)
+        for number, why in device.take_events():
+            port = device.name, number
+            if number == _WHOLE_DEVICE:
+                raise OSError(why)
+            if why is None and port in self._down:
+                del self._down[port]
+                _LOG.warning("RDMA port %s:%d is active again", *port)
+            elif why is not None and port not in self._down:
+                self._down[port] = why
+                _LOG.warning("%s", why)
+                batch.failures |= {
+                    pair: why for pair, it in self._pairs.items() if it.port[:2] == port
+                }
 
     def _lose(self, device: Device, why: str, batch: CompletionBatch) -> None:
         """Abandons a device whose completions cannot be read, and fails all its queue pairs. The
         next queue pair reopens the device."""
-        self._poller.unregister(device.descriptor)
         with self._devices_lock:
-            del self._devices[device.name], self._by_descriptor[device.descriptor]
+            del self._devices[device.name]
+            for descriptor in (device.descriptor, device.event_descriptor):
+                self._poller.unregister(descriptor)
+                del self._by_descriptor[descriptor]
+        self._down = {port: it for port, it in self._down.items() if port[0] != device.name}
         for pair, queue_pair in self._pairs.items():
             if queue_pair.device is device:
                 queue_pair.posted = 0
@@ -249,7 +279,7 @@ class RdmaDriver:
         try:
             ports = self._ports.ports_for(route)
         except OSError as error:
-            self._link.failed(pair, str(error))
+            self._link.failed(pair, "; ".join([*self._down.values(), str(error)]))
             return
         port = ports[next(self._turns) % len(ports)]
         try:
@@ -283,9 +313,10 @@ class RdmaDriver:
             known = self._devices.get(name)
             if known is None:
                 known = Device(self._verbs, name, next(_NUMBERS))
-                self._poller.register(known.descriptor, select.EPOLLIN)
                 self._devices[name] = known
-                self._by_descriptor[known.descriptor] = known
+                for descriptor in (known.descriptor, known.event_descriptor):
+                    self._by_descriptor[descriptor] = known
+                    self._poller.register(descriptor, select.EPOLLIN)
             return known
 
     def _connect(self, pair: int, peer: Endpoint, *, is_found: bool) -> None:
@@ -341,6 +372,11 @@ class RdmaDriver:
                     if isinstance(error, OSError)
                     else f"as GPU memory ({error})"
                 )
+                if nbytes > device.region_bytes_max:
+                    cause = (
+                        f"(its max_mr_size is {device.region_bytes_max} bytes): divide the memory "
+                        "into smaller regions"
+                    )
                 why = f"failed to register {nbytes} bytes with {device.name} {cause}"
                 self._link.not_registered(domain, why)
                 self._warn(why)

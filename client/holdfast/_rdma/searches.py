@@ -33,13 +33,17 @@ class Searches:
                 resolver.resolve(port, peer.gid, peer.lid)
             except OSError as error:
                 why = str(error)
-                self._resolvers.pop(port[0], None)  # Its device may have been reset.
+                self.forget(port[0])  # Its device may have been reset.
             with self._lock:
                 if not self._closed:
                     self._ended.append((pair, peer, why))
                     os.eventfd_write(self.descriptor, 1)
 
         Thread(target=search, name="holdfast-rdma-search", daemon=True).start()
+
+    def forget(self, device: str) -> None:
+        """Closes a device's resolver, which discards the events that nobody reads there."""
+        self._resolvers.pop(device, None)
 
     def take(self) -> list[tuple[int, Endpoint, str]]:
         """Returns the finished searches as (queue pair, peer, error), with "" for no error."""

@@ -148,17 +148,17 @@ impl Node {
 
     #[getter]
     fn tcp_address(&self) -> PyResult<String> {
-        match self.0.tcp_address() {
-            Some(address) => Ok(address.to_string()),
-            None => Err(NodeError::new_err(
-                "the node is not started; call start first",
-            )),
-        }
+        let address = self.0.tcp_address().map(|it| it.to_string());
+        address.ok_or_else(|| NodeError::new_err("the node is not started; call start first"))
     }
 
     #[getter]
     fn rdma_devices(&self) -> Vec<(String, Option<String>)> {
         self.0.rdma_devices()
+    }
+
+    fn take_rdma_events(&self) -> Vec<(String, u8, Option<String>)> {
+        self.0.take_rdma_events()
     }
 
     #[getter]

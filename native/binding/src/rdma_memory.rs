@@ -5,7 +5,7 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 
 use holdfast_client::Deregister;
-use holdfast_verbs::{Access, BorrowedDomain, DmaBufRange, Registration};
+use holdfast_verbs::{Access, BorrowedDomain, DmaBufRange, Registration, port_failure};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
@@ -54,6 +54,19 @@ impl RdmaDomain {
         let access = access(readonly);
         // SAFETY: the caller keeps the memory alive, and the kernel rejects an invalid dma-buf.
         RdmaRegistration::of(py.detach(|| unsafe { self.0.register_dma_buf(range, access) }))
+    }
+
+    #[getter]
+    fn event_descriptor(&self) -> PyResult<RawFd> {
+        let descriptor = self.0.event_descriptor();
+        descriptor.ok_or_else(|| PyOSError::new_err("the device is closed"))
+    }
+
+    fn take_events(&self, device: &str) -> Vec<(u8, Option<String>)> {
+        let events = self.0.take_events().into_iter();
+        events
+            .map(|it| (it.port, it.is_down.then(|| port_failure(device, it.port))))
+            .collect()
     }
 
     fn close(&self, py: Python<'_>) {

@@ -915,6 +915,12 @@ class RdmaDomain:
         self, descriptor: int, offset: int, address: int, nbytes: int, readonly: bool
     ) -> RdmaRegistration:
         """Registers part of a dma-buf, from `offset` on. Nodes access it at `address`."""
+    @property
+    def event_descriptor(self) -> int:
+        """A descriptor that is readable while the device has asynchronous events."""
+    def take_events(self, device: str) -> list[tuple[int, str | None]]:
+        """Reads and acknowledges all events. Returns each port that has failed, with a message that
+        names `device`, or has become active, with None. Port 0 stands for the whole device."""
     def close(self) -> None:
         """Ends every registration."""
 
@@ -1125,6 +1131,10 @@ class Node:
     @property
     def rdma_devices(self) -> list[tuple[str, str | None]]:
         """The node's RDMA devices, each with the reason why it is unusable, or None."""
+    def take_rdma_events(self) -> list[tuple[str, int, str | None]]:
+        """Reads the devices' asynchronous events, and ends the queue pairs of failed ports. Returns
+        the device and number of each port that has failed, with a message, or has returned, with
+        None. Port 0 stands for the whole device."""
     def set_certificate(self, certificate: NodeCertificate) -> None:
         """Refuses TCP connections without TLS from now on, and presents this certificate."""
     def set_node_ca(self, authorities: bytes) -> None:

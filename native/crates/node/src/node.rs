@@ -77,6 +77,21 @@ impl Node {
         self.shared.rdma_devices.states()
     }
 
+    /// Reads the RDMA devices' asynchronous events; call it regularly. Returns the device and
+    /// number of each port that has failed, with the reason, or has returned.
+    pub fn take_rdma_events(&self) -> Vec<(String, u8, Option<String>)> {
+        let changes = self.shared.rdma_devices.take_events();
+        if !changes.is_empty()
+            && let Some(running) = &*self.running.lock()
+        {
+            for inbox in &running.inboxes {
+                // If the wakeup fails, the reactor notices the failure at its next tick.
+                let _ = inbox.wake();
+            }
+        }
+        changes
+    }
+
     /// Listens at `tcp_address` (`host:port`, port 0 takes any) and at a Unix socket, and serves.
     ///
     /// # Errors

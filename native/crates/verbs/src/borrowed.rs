@@ -7,9 +7,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use holdfast_sync::Mutex;
 
-use crate::Access;
 use crate::ffi::{Mr, Pd};
 use crate::library::Library;
+use crate::{Access, PortEvent, events};
 
 /// A part of a dma-buf, such as one that a GPU's driver has exported.
 #[derive(Debug, Clone, Copy)]
@@ -86,6 +86,24 @@ impl BorrowedDomain {
             let region = unsafe { self.library.register_dma_buf(pd, range, access) };
             region.ok_or_else(|| io::Error::from_raw_os_error(libc::ENOSYS))
         })
+    }
+
+    /// Returns a descriptor that is readable while the device has events, until the domain is
+    /// given back.
+    #[must_use]
+    pub fn event_descriptor(&self) -> Option<RawFd> {
+        let lent = self.pd.read().unwrap_or_else(PoisonError::into_inner);
+        // SAFETY: the domain is open, and so is its context.
+        lent.map(|pd| unsafe { (*(*(pd as *mut Pd)).context).async_fd })
+    }
+
+    /// The same as [`crate::Domain::take_events`].
+    #[must_use]
+    pub fn take_events(&self) -> Vec<PortEvent> {
+        let lent = self.pd.read().unwrap_or_else(PoisonError::into_inner);
+        // SAFETY: the domain is open, and so is its context.
+        let take = |pd| unsafe { events::take(self.library, (*(pd as *mut Pd)).context) };
+        lent.map(take).unwrap_or_default()
     }
 
     /// Keeps the domain open while `register` runs, which returns a new region or null.

@@ -34,7 +34,9 @@ impl PortChoice {
         devices
     }
 
-    pub(crate) fn allows(&self, device: &str, port: u8) -> bool {
+    /// Whether a port may be used.
+    #[must_use]
+    pub fn allows(&self, device: &str, port: u8) -> bool {
         self.is_empty() || self.of_port(device, port).next().is_some()
     }
 

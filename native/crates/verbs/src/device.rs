@@ -20,6 +20,8 @@ pub struct DeviceLimits {
     pub shared_receives_max: Option<u32>,
     /// The maximum number of concurrent RDMA reads per queue pair, as responder or initiator.
     pub reads_max: u8,
+    /// The size of the largest memory region (`max_mr_size`).
+    pub region_bytes_max: u64,
 }
 
 #[derive(Debug)]
@@ -70,6 +72,7 @@ impl OpenDevice {
                 shared_receives_max: (attributes.max_srq > 0)
                     .then(|| positive(attributes.max_srq_wr)),
                 reads_max: reads.clamp(1, 16) as u8,
+                region_bytes_max: attributes.max_mr_size,
             },
         };
         match result {

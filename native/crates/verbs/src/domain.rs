@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::device::OpenDevice;
 use crate::ffi::{Mr, Pd};
 use crate::queue_pair::path;
-use crate::{DeviceLimits, Port, Priority, VerbsError};
+use crate::{DeviceLimits, Port, PortEvent, Priority, VerbsError, events};
 
 /// The access rights of registered memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +71,14 @@ impl Domain {
         self.device.limits
     }
 
+    /// Returns the port events since the last call, without blocking. The kernel queues events
+    /// without a limit, so a domain that stays open must call this regularly.
+    #[must_use]
+    pub fn take_events(&self) -> Vec<PortEvent> {
+        // SAFETY: the device context is open.
+        unsafe { events::take(self.device.library, self.device.context.as_ptr()) }
+    }
+
     /// Resolves the next hop from `port` to a remote port, which blocks for a second if the peer
     /// does not answer. Connecting a queue pair to that peer afterwards does not block.
     ///
@@ -101,7 +109,7 @@ impl Domain {
     /// by work requests and, with [`Access::Remote`], by peers.
     ///
     /// # Errors
-    /// [`VerbsError::LockedMemory`], [`VerbsError::Call`].
+    /// [`VerbsError::RegionTooLarge`], [`VerbsError::LockedMemory`], [`VerbsError::Call`].
     pub unsafe fn register(
         self: &Arc<Self>,
         address: *mut u8,
@@ -111,6 +119,14 @@ impl Domain {
         let library = self.device.library;
         // SAFETY: the domain is open, and the caller keeps the memory mapped.
         let region = unsafe { library.register(self.pd.as_ptr(), address.cast(), bytes, access) };
+        let bytes_max = self.limits().region_bytes_max;
+        if region.is_null() && bytes as u64 > bytes_max {
+            return Err(VerbsError::RegionTooLarge {
+                device: self.name().to_owned(),
+                bytes,
+                bytes_max,
+            });
+        }
         if region.is_null() && io::Error::last_os_error().raw_os_error() == Some(libc::ENOMEM) {
             return Err(VerbsError::LockedMemory(self.name().to_owned()));
         }

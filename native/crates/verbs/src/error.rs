@@ -51,6 +51,19 @@ pub enum VerbsError {
          name fewer devices in rdma.device"
     )]
     LockedMemory(String),
+    /// A memory region is larger than the device allows.
+    #[error(
+        "RDMA device {device} registers at most {bytes_max} bytes in one region (max_mr_size), and \
+         an extent has {bytes}: lower extent_mib"
+    )]
+    RegionTooLarge {
+        /// The device.
+        device: String,
+        /// The size of the region.
+        bytes: usize,
+        /// The device's limit.
+        bytes_max: u64,
+    },
     /// The library refused a call.
     #[error("{call} failed on RDMA device {device}: {source}")]
     Call {

@@ -7,6 +7,16 @@ use std::ffi::{c_char, c_int, c_uint, c_void};
 pub(crate) struct Context {
     _device: *mut Device,
     pub(crate) ops: ContextOps,
+    _cmd_fd: c_int,
+    pub(crate) async_fd: c_int,
+}
+
+/// An asynchronous event. Of its union, only the member of port events is declared.
+#[repr(C, align(8))]
+pub(crate) struct AsyncEvent {
+    pub(crate) port_num: c_int,
+    _rest_of_element: c_int,
+    pub(crate) event_type: c_uint,
 }
 
 /// The driver's function table, which the inline functions of `verbs.h` call directly. Unused
@@ -22,6 +32,7 @@ pub(crate) struct ContextOps {
     _before_send: [*const c_void; 4],
     pub(crate) post_send: unsafe extern "C" fn(*mut Qp, *mut SendWr, *mut *mut SendWr) -> c_int,
     pub(crate) post_recv: unsafe extern "C" fn(*mut Qp, *mut RecvWr, *mut *mut RecvWr) -> c_int,
+    _rest: [*const c_void; 5],
 }
 
 /// A device in the library's list.
@@ -33,7 +44,7 @@ pub(crate) struct Device {
 /// A protection domain.
 #[repr(C)]
 pub(crate) struct Pd {
-    _opaque: [u8; 0],
+    pub(crate) context: *mut Context,
 }
 
 /// A completion channel.
@@ -296,6 +307,7 @@ const _: () = {
     assert!(offset_of!(Context, ops) + offset_of!(ContextOps, post_srq_recv) == 168);
     assert!(offset_of!(Context, ops) + offset_of!(ContextOps, post_send) == 208);
     assert!(offset_of!(Context, ops) + offset_of!(ContextOps, post_recv) == 216);
+    assert!(offset_of!(Context, async_fd) == 268 && size_of::<AsyncEvent>() == 16);
     assert!(offset_of!(Mr, rkey) == 40 && offset_of!(Qp, qp_num) == 52);
     assert!(size_of::<SendWr>() == 128 && size_of::<RecvWr>() == 32 && size_of::<Wc>() == 48);
     assert!(size_of::<QpInitAttr>() == 64 && size_of::<QpAttr>() == 144);

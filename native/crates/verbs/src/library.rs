@@ -3,8 +3,8 @@ use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use once_cell::race::OnceBox;
 
 use crate::ffi::{
-    AhAttr, CompChannel, Context, Cq, Device, DeviceAttr, Mr, Pd, PortAttr, Qp, QpAttr, QpInitAttr,
-    Srq, SrqInitAttr,
+    AhAttr, AsyncEvent, CompChannel, Context, Cq, Device, DeviceAttr, Mr, Pd, PortAttr, Qp, QpAttr,
+    QpInitAttr, Srq, SrqInitAttr,
 };
 use crate::{Access, DmaBufRange, VerbsError};
 
@@ -70,6 +70,8 @@ library! {
     ibv_close_device: fn(*mut Context) -> c_int;
     ibv_query_device: fn(*mut Context, *mut DeviceAttr) -> c_int;
     ibv_query_port: fn(*mut Context, u8, *mut PortAttr) -> c_int;
+    ibv_get_async_event: fn(*mut Context, *mut AsyncEvent) -> c_int;
+    ibv_ack_async_event: fn(*mut AsyncEvent);
     ibv_alloc_pd: fn(*mut Context) -> *mut Pd;
     ibv_dealloc_pd: fn(*mut Pd) -> c_int;
     ibv_reg_mr: fn(*mut Pd, *mut c_void, usize, c_int) -> *mut Mr;

@@ -147,6 +147,12 @@ impl QueuePair {
         unsafe { self.pair.as_ref().qp_num }
     }
 
+    /// The number of its port on the device.
+    #[must_use]
+    pub fn port(&self) -> u8 {
+        self.port.port
+    }
+
     /// Returns what the peer needs to connect to this queue pair, with `first_packet` left at 0.
     ///
     /// # Errors

@@ -97,6 +97,7 @@ impl Connection {
         let Some(rdma) = &mut self.exchange.rdma else {
             return Ok(());
         };
+        context.device_contexts.check_port(rdma);
         if let Some(why) = rdma.failure() {
             let why = why.to_owned();
             context.counters.remote_failures.add(1);

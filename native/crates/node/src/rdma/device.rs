@@ -1,13 +1,15 @@
 //! The node's RDMA devices, each with the arena registered.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_engine::Engine;
-use holdfast_verbs::{Access, Domain, MemoryRegion, Port, Ports, VerbsError};
+use holdfast_verbs::{
+    Access, Domain, MemoryRegion, Port, Ports, VerbsError, WHOLE_DEVICE, port_failure,
+};
 use holdfast_wire::Endpoint;
 use parking_lot::RwLock;
 
@@ -21,6 +23,10 @@ pub(crate) const SEARCHES_MAX: u64 = 256;
 pub(crate) struct RdmaDevice {
     pub(crate) domain: Arc<Domain>,
     arena: Arc<ArenaRegions>,
+    /// The ports that have failed since the device was opened, and have not returned.
+    down: RwLock<BTreeSet<u8>>,
+    /// The number of port failures so far. It is raised after `down` has changed.
+    pub(super) failures: AtomicUsize,
 }
 
 /// The arena's extents as registered with one device, for local access only.
@@ -105,17 +111,45 @@ impl RdmaDevices {
             .collect()
     }
 
+    /// See [`crate::Node::take_rdma_events`].
+    pub(crate) fn take_events(&self) -> Vec<(String, u8, Option<String>)> {
+        let mut changes = Vec::new();
+        for (name, rdma_device) in &self.rdma_devices {
+            for event in rdma_device.domain.take_events() {
+                let (port, down) = (event.port, &rdma_device.down);
+                if port != WHOLE_DEVICE && !self.settings.ports.allows(name, port) {
+                    continue;
+                }
+                if event.is_down && down.write().insert(port) {
+                    rdma_device.failures.fetch_add(1, Ordering::Release);
+                    changes.push((name.clone(), port, Some(port_failure(name, port))));
+                } else if !event.is_down && down.write().remove(&port) {
+                    changes.push((name.clone(), port, None));
+                }
+            }
+        }
+        changes
+    }
+
     /// Chooses the device and port for a caller that connected to `local`. May take a second.
     pub(crate) fn path_to(&self, local: IpAddr, peer: &Endpoint) -> Result<RdmaPath, String> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let ports = self
             .ports
             .choose(&self.settings.ports, local, Some(&peer.gid));
-        let mut ports = ports.map_err(|error| error.to_string())?;
+        let mut ports = ports.map_err(|error| {
+            let mut all = self.rdma_devices.values();
+            let failure =
+                all.find_map(|it| Some(port_failure(it.domain.name(), *it.down.read().first()?)));
+            failure.map_or_else(|| error.to_string(), |why| format!("{why} ({error})"))
+        })?;
         let port = ports.swap_remove(turn % ports.len());
         let rdma_device = self.rdma_devices.get(&port.device).cloned();
         let rdma_device = rdma_device
             .ok_or_else(|| format!("{} was unusable when the node started", port.device))?;
+        if let Some(why) = rdma_device.failure(port.port) {
+            return Err(why);
+        }
         let resolved = rdma_device.domain.resolve(&port, peer.gid, peer.lid);
         resolved.map_err(|error| error.to_string())?;
         Ok(RdmaPath { rdma_device, port })
@@ -140,7 +174,19 @@ impl RdmaDevice {
         Ok(Self {
             domain,
             arena: Arc::new(arena),
+            down: RwLock::default(),
+            failures: AtomicUsize::new(0),
         })
+    }
+
+    /// Returns why a port cannot be used, if it or the whole device has failed.
+    pub(super) fn failure(&self, port: u8) -> Option<String> {
+        if self.failures.load(Ordering::Acquire) == 0 {
+            return None;
+        }
+        let down = self.down.read();
+        let failed = down.get(&WHOLE_DEVICE).or_else(|| down.get(&port))?;
+        Some(port_failure(self.domain.name(), *failed))
     }
 
     /// Returns the device's local key for the arena block at `address`, which must be pinned.

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use holdfast_verbs::{
     Completion, CompletionQueue, Done, Port, QueuePair, QueuePairSettings, ReceiveQueue, VerbsError,
@@ -34,6 +35,8 @@ pub(crate) struct DeviceContext {
     rdma_device: Arc<RdmaDevice>,
     owners: HashMap<u32, Token>,
     pairs_max: usize,
+    /// The number of the device's port failures that the connections have been woken for.
+    failures_seen: usize,
     /// The end of busy polling, in monotonic microseconds, or `None` in interrupt mode.
     pub(super) polled_until_us: Option<u64>,
 }
@@ -56,6 +59,7 @@ impl DeviceContext {
             rdma_device: Arc::clone(rdma_device),
             owners: HashMap::new(),
             pairs_max: pairs_max as usize,
+            failures_seen: 0,
             polled_until_us: None,
         })
     }
@@ -119,6 +123,15 @@ impl DeviceContext {
         self.owners.remove(&number);
         let leftover = pair.end(now_ms + LEFTOVER_MS_MIN..now_ms + LEFTOVER_MS_MAX);
         self.leftovers.insert(number, leftover);
+    }
+
+    /// Appends the connections that have a queue pair here, if a port has failed since the last
+    /// call.
+    pub(super) fn take_affected(&mut self, tokens: &mut Vec<Token>) {
+        let failures = self.rdma_device.failures.load(Ordering::Acquire);
+        if std::mem::replace(&mut self.failures_seen, failures) != failures {
+            tokens.extend(self.owners.values());
+        }
     }
 
     pub(super) fn is_ending(&self) -> bool {

@@ -178,6 +178,21 @@ impl DeviceContexts {
         }
     }
 
+    /// Appends the connections that need a turn, because a port of their device has failed.
+    pub(crate) fn take_affected(&mut self, tokens: &mut Vec<Token>) {
+        for device_context in &mut self.device_contexts {
+            device_context.take_affected(tokens);
+        }
+    }
+
+    /// Fails a queue pair whose port is down, so that its caller need not wait for a timeout.
+    pub(crate) fn check_port(&self, pair: &mut RdmaPair) {
+        let rdma_device = self.device_contexts[pair.device_context].rdma_device();
+        if let Some(why) = rdma_device.failure(pair.port()) {
+            pair.fail(why);
+        }
+    }
+
     /// Returns whether a device is being busy-polled. It would not wake a sleeping reactor.
     pub(crate) fn are_polled(&self) -> bool {
         self.device_contexts

@@ -86,6 +86,10 @@ impl RdmaPair {
         self.pair.number()
     }
 
+    pub(super) fn port(&self) -> u8 {
+        self.pair.port()
+    }
+
     /// Records a completion from the NIC.
     pub(crate) fn note(&mut self, completion: &Completion) {
         match completion.done {

@@ -334,7 +334,8 @@ impl Reactor {
     }
 
     fn take_woken(&mut self) {
-        let woken = std::mem::take(&mut *self.inbox.woken.lock());
+        let mut woken = std::mem::take(&mut *self.inbox.woken.lock());
+        self.device_contexts.take_affected(&mut woken);
         for token in woken {
             self.queue(token);
         }
