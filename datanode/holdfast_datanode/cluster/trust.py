@@ -44,7 +44,7 @@ class Trust:
 
     Each answered heartbeat grants a node lease: a time in which the cluster cannot mark the node
     down. If the lease expires and the map changes before it is renewed, the node may have been
-    marked down and missed writes. Its state then falls to `BEHIND`, unless the leader rules that out.
+    marked down and missed writes. Its state then falls to `BEHIND`, unless the leader knows better.
     """
 
     def __init__(
