@@ -76,11 +76,15 @@ def test_the_only_member_refuses_changes_and_goes_on_by_itself(daemons, tmp_path
     with cluster_on_small_disks(tmp_path, 1) as (local, volume):
         (member,) = local.members
         volume.put("before", b"before")
+        local.admin.create_tenant("other")
         fill(member)
         with pytest.raises(StorageFull, match=FULL):
             volume.put("refused", b"refused")
         with pytest.raises(StorageFull, match=FULL):
             local.admin.create_tenant("refused")
+        local.admin.suspend_tenant("other")
+        local.data_nodes[0].restart()
+        local.wait_for_nodes(1)
         assert volume.get("before") == b"before"
         filler_of(member).unlink()
         volume.put("after", b"after")

@@ -128,6 +128,8 @@ def test_a_dead_gateway_is_reported_by_each_leader_until_it_is_replaced_or_retir
             wait_for("the replacement", lambda: s3 not in (operator.found() or s3), WAIT_S)
             operator.run("gateway", "forget", "nowhere:1", expect=ExitCode.NOT_FOUND)
             operator.run("gateway", "forget", local.gateway_address("grpc"))
+            (leader := local.leader()).kill()
+            leader.start()
             operator.sees_health()
 
 

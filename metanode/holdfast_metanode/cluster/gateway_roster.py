@@ -6,7 +6,9 @@ of the leader's rounds, so time without a leader never counts against a gateway.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
 from holdfast_proto.gateway_pb2 import GatewayAnnouncement, KnownGateway
 
@@ -23,6 +25,8 @@ class GatewayRoster:
 
     def __init__(self) -> None:
         self.known: dict[str, KnownGateway] = {}
+        self.publish: Callable[[], Awaitable[object]] = partial(asyncio.sleep, 0)
+        """Sends the roster to the followers, so that a retirement outlasts this leader."""
 
     def copy_from(self, gateways: Iterable[KnownGateway]) -> None:
         self.known = {it.address: it for it in gateways}

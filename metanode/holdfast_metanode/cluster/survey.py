@@ -25,12 +25,9 @@ async def ask(
     """Fetches a member's report, passes it to `LogGuard` and returns it. Raises HoldfastError."""
     request = member.host.guard.report(member_id)
     request.vitals.CopyFrom(member.vitals.read())
+    request.gateways.extend(member.roster.known.values() if member.leads() else ())
     report = await channels.call(address, _METHOD, request, MemberReport, _CALL_DEADLINE_S)
     hear(member, report)
-    # A member that has just started may be elected next, so it takes anyone's roster.
-    leader = member.host.role_status.leader
-    if report.id == leader or (leader is None and not member.roster.known):
-        member.roster.copy_from(report.gateways)
     return report
 
 
@@ -40,6 +37,10 @@ def hear(member: MemberContext, report: MemberReport) -> None:
     if report.id in member.host.status.configuration.voters:
         vitals = report.vitals if report.HasField("vitals") and not report.waits_for else None
         member.health.hear(report.id, vitals, member.clock.monotonic_ms())
+    # A member that has just started may be elected next, so it takes anyone's roster.
+    leader = member.host.role_status.leader
+    if report.id == leader or (leader is None and not member.roster.known):
+        member.roster.copy_from(report.gateways)
 
 
 class Survey:
@@ -48,17 +49,23 @@ class Survey:
     def __init__(self, member: MemberContext, channels: Channels) -> None:
         self._member, self._channels, self._guard = member, channels, member.host.guard
         self._stored = member_folder.encode_record(self._guard.record)
+        member.roster.publish = self._poll
 
     async def run(self) -> None:
         await self._member.jobs.repeat("survey_members", self._step, _INTERVAL_S, at_once=True)
 
-    async def _step(self) -> None:
-        member, guard = self._member, self._guard
-        voters = () if guard.is_held else member.host.status.configuration.voters
+    async def _poll(self) -> list[MemberReport]:
+        member = self._member
+        voters = () if self._guard.is_held else member.host.status.configuration.voters
         others = [voter for voter in voters if voter != member.config.member.id]
         reports = await asyncio.gather(*map(self._ask, others))
         member.silent_peers.clear()
         member.silent_peers.update({*others} - {it.id for it in reports if not it.waits_for})
+        return reports
+
+    async def _step(self) -> None:
+        member, guard = self._member, self._guard
+        reports = await self._poll()
         await self._store_record()
         if guard.outdated:
             member_folder.note_outdated(member.config.member.data)

@@ -39,6 +39,10 @@ _TIMELESS = (
     "set_placement",
 )
 """Operations that do not use the time, and so may be proposed while the clock is unreliable."""
+_ESSENTIAL = frozenset(
+    ("join_node", "set_node_state", "update_tenant", "revoke_access_key", "revoke_old_keys")
+)
+"""These may use the last space on a full disk: they keep reads going, or shut a caller out."""
 
 
 class Proposer:
@@ -115,7 +119,7 @@ class Proposer:
         return command.SerializeToString()
 
     def _stamp(self, command: records.Command) -> None:
-        if self._host.role_status.leads:
+        if self._host.role_status.leads and command.WhichOneof("operation") not in _ESSENTIAL:
             self._check_disks()
         command.share_bytes = self._share_bytes()
         command.stamped_at_ms = 0 if self._clock.is_in_doubt else self._clock.unix_ms()

@@ -419,6 +419,7 @@ class AdminService(AdminServicer):
         self._member.require_leader()
         if not self._member.roster.retire(request.address):
             raise NotFound("no gateway is known at that address: use the one in `holdfast status`")
+        await self._member.roster.publish()
         return meta.ForgetGatewayReply()
 
     @audited("level")

@@ -69,6 +69,8 @@ class GatewayService(GatewayServicer):
         now_ms = member.clock.monotonic_ms()
         member.gateways.announce(request, now_ms)
         member.roster.hear(request, member.clock.unix_ms())
+        if request.is_leaving:
+            await member.roster.publish()
         return member.gateways.live(request.protocol, now_ms, member.leadership.since_ms)
 
     @not_audited
