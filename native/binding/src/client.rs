@@ -1,6 +1,5 @@
 //! The client, as Python sees it.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -85,8 +84,7 @@ impl Client {
                 )));
             }
         };
-        // The standard hasher has random keys, so every client gets a different seed.
-        let seed = RandomState::new().build_hasher().finish();
+        let seed = getrandom::u64().map_err(value_error)?;
         let (cluster, client) = (exactly("cluster", cluster)?, exactly("client", client)?);
         let config = ClientConfig {
             connections_per_node: lanes,

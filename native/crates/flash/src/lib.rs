@@ -38,6 +38,7 @@ pub use holdfast_cipher::Key;
 pub use holdfast_qos::Flow;
 pub use log::Log;
 pub use page_memory::PageMemory;
+pub use random::random_number;
 pub use restart::{OpenReport, owner_of, segment_bytes_of};
 pub use stats::{Counters, FlashStats, KindStats};
 pub use store::FlashStore;

@@ -1,6 +1,5 @@
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -62,7 +61,7 @@ impl FlashTier {
             memory,
             began_with_blocks: flash.stats().blocks > 0,
             takes_cache: !flash.is_durable_only(),
-            process: RandomState::new().build_hasher().finish() >> 34,
+            process: holdfast_flash::random_number() >> 34,
             flash,
             ahead_ms,
             latest: AtomicU64::new(0),

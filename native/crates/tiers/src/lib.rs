@@ -31,6 +31,7 @@ pub use config::FlashSettings;
 pub use durable::{DurableDone, NotDurable};
 pub use error::TierError;
 pub use fetch::{Cold, FetchDone, Fetched};
+pub use holdfast_flash::random_number;
 pub use holdfast_flash::{DELETIONS_MAX, DeleteDone, Deletion, RecordChange, owner_of};
 pub use oldest_first::OldestFirst;
 pub use reserved_block::ReservedBlock;

@@ -9,7 +9,6 @@
 pub(crate) mod apply;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::hash::{BuildHasher, Hasher, RandomState};
 
 use holdfast_tiers::{DELETIONS_MAX, Deletion};
 use holdfast_wire::{BlockId, LIST_DELETED, ListAnswer, ListedBlock, is_missed_by};
@@ -31,7 +30,7 @@ struct Log {
 impl Log {
     fn new() -> Self {
         Self {
-            number: RandomState::new().build_hasher().finish() as u32 >> 1,
+            number: holdfast_tiers::random_number() as u32 >> 1,
             first: 0,
             entries: VecDeque::new(),
         }
