@@ -135,3 +135,37 @@ def test_a_disk_that_returns_after_its_groups_have_moved_brings_the_last_copies_
         wait_for("the lost files", lambda: is_filled(local, node_id), WAIT_S)
         files |= alone
         assert volume.batch.get(files) == list(files.values())
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("write_quorum", [1, 2])
+def test_a_disk_that_returns_keeps_the_last_copies_of_kv_blocks(write_quorum):
+    with holdfast.LocalCluster(layout(5)) as local, local.connect(timeouts=PATIENT) as cluster:
+        options = {"storage_class": "durable", "write_quorum": write_quorum, "force": True}
+        space = cluster.space("kv", block_bytes=4096, redundancy="mirror:2", create=True, **options)
+        keys, region = [b"%d" % number for number in range(300)], space.allocate(300 * 4096)
+        first, second = local.data_nodes[:2]
+        node_id, other_id = node_id_of(first), node_id_of(second)
+        incarnation = info_of(local, node_id).incarnation
+        if write_quorum == 1:
+            second.kill()
+        wait_for("the blocks", lambda: space.put(keys, region.blocks()).all_kept, WAIT_S)
+        wait_for("the mark", lambda: info_of(local, node_id).load.flash_mark, WAIT_S)
+        second.kill()
+        swap_disk(first)
+        wait_for("a new flash", lambda: info_of(local, node_id).incarnation != incarnation, WAIT_S)
+        if write_quorum == 1:
+            second.start()
+        else:
+            local.admin.remove_node(other_id, force=True)
+        wait_for("the rebuild", lambda: "finished rebuilding" in first.log_path.read_text(), WAIT_S)
+        assert not all(space.exists(keys))
+        swap_disk(first, back=True)
+        wait_for("the refusal", lambda: "accept_old_image" in first.log_path.read_text(), WAIT_S)
+        config = first.config_path.read_text()
+        first.config_path.write_text(config.replace("[flash]", "[flash]\naccept_old_image = true"))
+        first.restart()
+        wait_for("the blocks", lambda: all(space.exists(keys)), WAIT_S)
+        wait_for("the moves", lambda: is_filled(local, node_id), WAIT_S)
+        first.kill()
+        wait_for("the copies", lambda: all(space.exists(keys)), WAIT_S)

@@ -44,6 +44,7 @@ def put_files(volume, files):
     [
         ("hung_disk", "its disk has been unresponsive"),
         pytest.param("slow_disk", "its disk is slow", marks=pytest.mark.heavy),
+        pytest.param("long_pauses", "its process stutters", marks=pytest.mark.heavy),
         pytest.param("stutter", "its process stutters", marks=pytest.mark.heavy),
     ],
 )

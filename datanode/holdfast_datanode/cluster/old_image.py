@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import numpy as np
 import structlog
 
 from holdfast_datanode.cluster.durable_survey import durable_survey
 from holdfast_datanode.cluster.view import View
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.errors import Unavailable
 from holdfast_native import Node
 from holdfast_proto import meta_pb2
@@ -40,6 +41,18 @@ class OldImage:
         self._why = "the cluster map has not been received yet"
         view.withhold_ticket_keys()
 
+    def _possible_loss(self, map_: ClusterMap, spaces: Collection[int]) -> str:
+        """Says why other nodes may lack blocks of `spaces` that nobody deleted, or returns ""."""
+        joined, terms, quorums = self._joined, self._view.spaces, self._view.durable
+        has_failed = any(not node.takes_durable for node in map_.nodes)
+        if joined.others_were_replaced or (joined.flash_was_replaced and has_failed):
+            return "other nodes may have lost their flash"
+        if joined.others_had_corruption:
+            return "other nodes may have lost blocks to corruption"
+        # The only owner of a `single` block is never overruled.
+        is_alone = any(quorums[it] == 1 and terms[it][4] > 1 for it in spaces)
+        return "it may have taken writes alone" if joined.flash_was_replaced and is_alone else ""
+
     def settle(self) -> None:
         """Drops the blocks that the cluster has deleted. Raises Unavailable if it needs a retry."""
         if self._is_settled:
@@ -48,10 +61,9 @@ class OldImage:
             raise Unavailable(self._why)
         spaces, joined = self._view.durable_kv_spaces, self._joined
         held = self._node.stats().get("spaces", {}).keys() & spaces.keys()
-        if held and (joined.others_were_replaced or joined.others_had_corruption):
-            loss = "their flash" if joined.others_were_replaced else "blocks to corruption"
+        if held and (loss := self._possible_loss(map_, held)):
             raise Unavailable(
-                f"the flash is an old image, and other nodes may have lost {loss}. So it may have "
+                f"the flash is an old image, and {loss}. So it may have "
                 "the last copies of lost blocks, and also deleted ones: set flash.accept_old_image "
                 "to keep them all, or see docs/operations/backup.md"
             )

@@ -21,7 +21,8 @@ from holdfast_native import Node as NativeNode
 from holdfast_proto import meta_pb2 as pb
 
 _SAMPLES = 5
-"""A reported delay is the median of this many samples, so that one hiccup does not count."""
+"""The disk's delay is the median of this many samples, so that one hiccup does not count."""
+_PAUSE_WINDOW_S, _LOST_SHARE_MIN = 3.5, 0.3
 _SLEEP_S = (0.1, 0.4)
 """The length of a sleep is random, so that it cannot stay in step with periodic pauses."""
 _DISK_SAMPLE_LIFE_S = 5.0
@@ -43,16 +44,23 @@ class PauseMeter(Job):
 
     def __init__(self) -> None:
         super().__init__()
-        self._late_ms = deque([0.0], _SAMPLES)
-        self._due_s: float | None = None
-        self.median_ms = 0.0
+        self._samples: deque[tuple[float, float]] = deque()
+        """When each recent sleep began, and by how much it was too long."""
+        self._due_s = self._began_s = time.monotonic()
+        self.late_ms = 0.0
 
     def work(self) -> float:
-        now_s, sleep_s = time.monotonic(), random.uniform(*_SLEEP_S)
-        if self._due_s is not None:
-            self._late_ms.append(max(0.0, now_s - self._due_s) * 1000)
-            self.median_ms = statistics.median_low(self._late_ms)
-        self._due_s = now_s + sleep_s
+        now_s, samples = time.monotonic(), self._samples
+        samples.append((self._began_s, max(0.0, now_s - self._due_s)))
+        while len(samples) > 1 and samples[1][0] < now_s - _PAUSE_WINDOW_S:
+            samples.popleft()
+        late_s = [seconds for _, seconds in samples]
+        # A few long pauses leave the median at 0, so the mean counts once they take much time.
+        is_lost = sum(late_s) > _LOST_SHARE_MIN * (now_s - samples[0][0])
+        mean_s = statistics.fmean(late_s) if is_lost else 0.0
+        self.late_ms = 1000 * max(statistics.median_low(late_s), mean_s)
+        sleep_s = random.uniform(*_SLEEP_S)
+        self._began_s, self._due_s = now_s, now_s + sleep_s
         return sleep_s
 
 
@@ -135,7 +143,7 @@ class Vitals:
             self._disk_ms.append((now_s, growth("flash_disk_write_us") / writes / 1000))
         recent = [ms for at_s, ms in self._disk_ms if now_s - at_s < _DISK_SAMPLE_LIFE_S]
         return pb.NodeVitals(
-            pause_ms=self._pauses.median_ms,
+            pause_ms=self._pauses.late_ms,
             disk_ms=statistics.median_low(recent) if recent else None,
             disk_waiting_ms=stats.get("flash_waiting_us", 0) / 1000,
             is_flash_failed=bool(stats.get("flash_failed")),

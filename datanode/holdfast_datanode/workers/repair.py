@@ -145,6 +145,8 @@ class RepairWorker(Job):
         if map_ is not self._map:
             self._map, self._owned = map_, owned_groups(map_, self._view.node)
             self._held = self._owned | left_groups(map_, self._view.node)
+            if not self._owned.any():
+                self._round = None  # Its plan is for groups that have all moved away.
             if map_.group_count != len(self.complete):
                 self.complete = np.zeros(map_.group_count, dtype=np.int64)
                 self._suspect, self._incomplete = self._owned.copy(), self._owned.copy()

@@ -21,8 +21,9 @@ _HOT_BYTES_PER_S_MIN, _HOT_FACTOR = 16 << 20, 2
 _SICK_MS = 12_000
 """A node is sick once its symptoms add up to this time, and until they have worn off."""
 _HUNG_WEIGHT, _HEALING_WEIGHT = 8, 3
-_STEP_MS_MAX = 1_000
-_REPORT_LIFE_MS = 3_000
+_STEP_MS_MAX, _PAUSE_MS_MAX = 1_000, 4_000
+"""The most time that one review adds. A node that was silent because it was paused gets more."""
+_REPORT_LIFE_MS, _VERDICT_LIFE_MS = 3_000, 30_000
 _RELAPSE_MS_MIN, _RELAPSE_MS_MAX = 30_000, 3_600_000
 """A node may look healthy only because it gets no work. So each relapse within the longer time
 doubles the time for which the node stays sick, from the shorter time on."""
@@ -56,6 +57,7 @@ class _Record:
     incarnation: int
     vitals: meta.NodeVitals
     heard_ms: int
+    reviewed_ms: int
     symptom: Symptom | None = None
     """The latest symptom."""
     symptoms_ms: int = 0
@@ -70,7 +72,6 @@ class Sickness:
 
     def __init__(self) -> None:
         self._records: dict[int, _Record] = {}
-        self._reviewed_ms = 0
         self.excluded: frozenset[int] = frozenset()
         """The sick nodes that are taken out of service: their heartbeats do not count."""
         self.client_share: float | None = None
@@ -91,10 +92,12 @@ class Sickness:
         if not request.HasField("vitals"):
             return
         if (record := self._records.get(request.id)) is None:
-            record = self._records[request.id] = _Record(0, request.vitals, now_ms)
+            record = self._records[request.id] = _Record(0, request.vitals, now_ms, now_ms)
             if request.is_excluded:  # Keep the verdict of the previous leader.
                 record.is_sick, record.symptoms_ms = True, _SICK_MS
                 self.excluded |= {request.id}
+        elif record.is_sick and now_ms - record.heard_ms >= _VERDICT_LIFE_MS:
+            self.excluded |= {request.id}
         record.incarnation, record.vitals = request.incarnation, request.vitals
         record.heard_ms = now_ms
 
@@ -105,19 +108,25 @@ class Sickness:
 
     def review(self, nodes: Collection[int], now_ms: int) -> dict[int, Symptom | None]:
         """Returns the sick ones of `nodes`, each with its symptom if this leader has seen one. A
-        node that is not heard keeps its verdict."""
-        step_ms, self._reviewed_ms = min(now_ms - self._reviewed_ms, _STEP_MS_MAX), now_ms
+        node that has been silent for long is left out, as it is simply down."""
         self._records = {node: it for node, it in self._records.items() if node in nodes}
         vitals = self.vitals(now_ms)
         peers = _Peers(vitals, {node: it.incarnation for node, it in self._records.items()})
         self.client_share = fmean(it.client_share for it in vitals.values()) if vitals else None
         for node in vitals:
             record = self._records[node]
-            _advance(record, peers.symptom_of(node, is_sick=record.is_sick), step_ms, now_ms)
-        return {node: it.symptom for node, it in self._records.items() if it.is_sick}
+            _advance(record, peers.symptom_of(node, is_sick=record.is_sick), now_ms)
+        return {
+            node: it.symptom
+            for node, it in self._records.items()
+            if it.is_sick and now_ms - it.heard_ms < _VERDICT_LIFE_MS
+        }
 
 
-def _advance(record: _Record, symptom: Symptom | None, step_ms: int, now_ms: int) -> None:
+def _advance(record: _Record, symptom: Symptom | None, now_ms: int) -> None:
+    was_paused = symptom is not None and symptom.cause is Cause.STUTTERING
+    step_ms = min(now_ms - record.reviewed_ms, _PAUSE_MS_MAX if was_paused else _STEP_MS_MAX)
+    record.reviewed_ms = now_ms
     if symptom is None:
         record.symptoms_ms = max(0, record.symptoms_ms - _HEALING_WEIGHT * step_ms)
     else:
@@ -136,7 +145,9 @@ def _advance(record: _Record, symptom: Symptom | None, step_ms: int, now_ms: int
 class _Peers:
     """The delays of all nodes at one moment."""
 
-    def __init__(self, vitals: Mapping[int, meta.NodeVitals], incarnations: Mapping[int, int]) -> None:
+    def __init__(
+        self, vitals: Mapping[int, meta.NodeVitals], incarnations: Mapping[int, int]
+    ) -> None:
         self._vitals = vitals
         probes = defaultdict[int, list[meta.Probe]](list)
         for probe in (probe for it in vitals.values() for probe in it.probes):

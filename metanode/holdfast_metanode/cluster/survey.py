@@ -39,7 +39,7 @@ def hear(member: MemberContext, report: MemberReport) -> None:
         member.health.hear(report.id, vitals, member.clock.monotonic_ms())
     # A member that has just started may be elected next, so it takes anyone's roster.
     leader = member.host.role_status.leader
-    if report.id == leader or (leader is None and not member.roster.known):
+    if report.gateways and (report.id == leader or (leader is None and not member.roster.known)):
         member.roster.copy_from(report.gateways)
 
 

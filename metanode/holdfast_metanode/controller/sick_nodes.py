@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node, NodeState
 from holdfast_metanode.cluster.context import Ailment, MemberContext
 from holdfast_metanode.cluster.sickness import Cause, Symptom
 from holdfast_metanode.state.topology import spare
 from holdfast_proto import meta_pb2 as meta
 
 _INTERVAL_S = 0.5
+_UNHEARD = meta.NodeVitals()
 _ADVICE = (
     "repair or replace the faulty part; a node that was taken out of service returns once it is "
     "healthy, and `holdfast node drain` empties one that had to stay"
@@ -57,8 +58,10 @@ class SickNodes:
         ailments = [
             ailment
             for node in map_.nodes
-            if node.id in vitals
-            for ailment in _ailments(node, vitals[node.id], sick.get(node.id), reasons.get(node.id))
+            if node.id in vitals or node.id in sick
+            for ailment in _ailments(
+                node, vitals.get(node.id, _UNHEARD), sick.get(node.id), reasons.get(node.id)
+            )
         ]
         member.problems.report_each("sick_node", ailments, _ADVICE, is_urgent=True)
 
@@ -72,7 +75,7 @@ class SickNodes:
         """Chooses the excluded nodes. Returns why each other sick node must stay in service."""
         detector = self._member.detector
         before, loads = detector.sickness.excluded, detector.loads() if sick else {}
-        # An excluded node that is heard can return if it is needed.
+        # An excluded node can return if it is needed.
         away = {it.id for it in map_.nodes if not it.is_asked} - (sick.keys() & vitals.keys())
         emptied = {node for node, load in loads.items() if load.is_flash_incomplete}
         # Only a new exclusion waits for repairs, as writes in flight can count as missing chunks.
@@ -111,6 +114,8 @@ def _need_of(
     away = others.away
     if symptom and symptom.cause in (Cause.DISK_HUNG, Cause.DISK_SLOW) and not map_.durable:
         return "it serves its cache from memory"
+    if node.state is NodeState.DRAINING and _serves(symptom):
+        return "it is being drained"
     for scheme in schemes:
         data = f"data with redundancy {scheme.redundancy}"
         if not (scheme.redundancy.failures or _serves(symptom)):

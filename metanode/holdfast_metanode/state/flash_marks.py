@@ -44,7 +44,9 @@ def is_news(reader: Reader, mark: FlashMark) -> bool:
     stored = _stored(reader, mark.node)
     known = stored.mark if stored.incarnation == mark.incarnation else 0
     is_newly_corrupt = mark.had_corruption and not stored.had_corruption
-    return mark.mark != known or is_newly_corrupt or mark.is_incomplete != stored.is_incomplete
+    is_new_flash = stored.incarnation not in (0, mark.incarnation)
+    has_changed = (mark.mark, mark.is_incomplete) != (known, stored.is_incomplete)
+    return has_changed or is_newly_corrupt or is_new_flash
 
 
 def _stored(reader: Reader, node: int) -> FlashMark:

@@ -153,6 +153,20 @@ def test_load_makes_no_node_sick(vitals):
     assert leader.causes() == {}
 
 
+@pytest.mark.parametrize(("paused_s", "cycles", "expected"), [(5, 4, True), (20, 1, False)])
+def test_long_pauses_make_a_node_sick_only_if_they_recur(paused_s, cycles, expected):
+    leader = Leader(4)
+    leader.run(1)
+    for _ in range(cycles):
+        leader.silent.add(1)
+        leader.run(paused_s)
+        leader.silent.clear()
+        leader.vitals[1] = STUTTER
+        leader.run(1)
+    leader.run(3)
+    assert (leader.causes() == {"data node 1": "stuttering"}) is expected
+
+
 def test_short_symptoms_do_not_add_up():
     leader = Leader(4)
     for _ in range(10):

@@ -38,6 +38,7 @@ class SickCluster:
             "hung_disk": self.disk.hung,
             "slow_disk": self.disk.slow,
             "stutter": lambda: stuttering(self.node.pid),
+            "long_pauses": lambda: stuttering(self.node.pid, 2, 1),
             "wrong_clock": lambda: clock.shifted(self.node.pid, CLOCK_AHEAD_S),
             "full_file_system": self.disk.full,
         }

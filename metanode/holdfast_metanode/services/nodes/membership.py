@@ -92,6 +92,9 @@ class MembershipService(MembershipServicer):
         )
         with member.machine.view() as view:
             describe_flash(view.reader, request.incarnation, reply)
+            # The disk of a removed node is lost, too.
+            was_any_removed = view.counters().node_last > len(view.map().nodes)
+            reply.others_were_replaced |= reply.flash_was_replaced and was_any_removed
         return reply
 
     async def _follow_capacity(self, request: meta.JoinRequest) -> None:
