@@ -109,6 +109,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} still lacks {{ $value }} chunks, and they do not become fewer"
+      - alert: HoldfastRdmaPortDown
+        expr: holdfast_datanode_rdma_port_down > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "An RDMA port of {{ $labels.instance }} is down: check its cable and switch"
       - alert: HoldfastRdmaFails
         expr: increase(holdfast_datanode_rdma_failures_total[10m]) > 10
         for: 10m

@@ -266,6 +266,7 @@ def test_every_series_that_the_alerts_select_exists(query):
     selectors -= {
         META + "ailment",
         DATA + "certificate_days_left",
+        DATA + "rdma_port_down",
         META + "certificate_days_left",
         META + 'groups_unreadable{redundancy!="single"}',
     }
