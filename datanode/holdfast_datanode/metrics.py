@@ -130,8 +130,8 @@ METRICS = (
     Metric("flash_sync_errors", "counter", "Failed flash syncs"),
     Metric("flash_stalls", "counter", "Times that flash became unresponsive"),
     Metric("flash_disk_writes", "counter", "Writes and syncs that the disk has ended"),
-    Metric("flash_disk_write_us", "counter", "Microseconds that those writes and syncs took"),
-    Metric("flash_waiting_us", "gauge", "Age of the oldest disk operation, in microseconds"),
+    Metric("flash_disk_write_seconds", "counter", "Time that those writes and syncs took"),
+    Metric("flash_waiting_seconds", "gauge", "Age of the oldest disk operation in flight"),
     # Connections
     Metric("connections", "gauge", "Open connections"),
     Metric("connections_max", "gauge", "Limit on connections: serving.connections_max in effect"),
@@ -217,6 +217,8 @@ METRICS = (
 )
 """Every metric of a data node."""
 _METRIC_OF_STATISTIC = {
+    "flash_disk_write_us": "flash_disk_write_seconds",
+    "flash_waiting_us": "flash_waiting_seconds",
     "flash_silences": "flash_stalls",
     "flash_silent": "flash_unresponsive",
     "readers_cut": "slow_readers_disconnected",
@@ -247,7 +249,10 @@ class DataNodeCollector(Collector):
         self._membership = membership
 
     def collect(self) -> Iterable[Family]:
-        stats = {metric_name(name): value for name, value in self._stats().items()}
+        stats = {
+            metric_name(name): value / 1e6 if name.endswith("_us") else value
+            for name, value in self._stats().items()
+        }
         values = {**stats, **self._membership(), **_worker_values(self._workers())}
         values["tenant_used_bytes"] = {
             (str(tenant),): used_bytes for tenant, used_bytes in stats["tenants"].items()
