@@ -53,6 +53,7 @@ class TrafficMeter:
         (then_s, then, _), (now_s, now, _) = self._samples[-2], self._samples[-1]
         traffic = _traffic(0, now, then, max(now_s - then_s, 1e-3))
         buckets = (*enumerate(traffic.read_latency), *enumerate(traffic.write_latency))
+        # A request counts with the middle of its bucket.
         return min(1.0, sum(per_s * 1.5 * (1 << log2_us) for log2_us, per_s in buckets) / 1e6)
 
 

@@ -18,7 +18,7 @@ class Budget:
         bytes_per_s: int,
         monotonic_s: Callable[[], float] = time.monotonic,
         burst_s: float = 1.0,
-        spare_share: Callable[[], float] = float,
+        spare_share: Callable[[], float] = lambda: 0.0,
     ) -> None:
         assert bytes_per_s > 0
         self._burst_s = burst_s

@@ -108,7 +108,8 @@ class RepairWorker(Job):
         """The count of missed writes when the last survey of all groups began."""
         self._on_damage = on_damage
         self._map: ClusterMap | None = None
-        self._owned = self._held = self._suspect = self._incomplete = np.zeros(0, dtype=np.bool_)
+        self._owned = self._suspect = self._incomplete = np.zeros(0, dtype=np.bool_)
+        self._owned_or_left = self._owned
         self.complete: npt.NDArray[np.int64] = np.zeros(0, dtype=np.int64)
         """For each group, the epoch of the newest survey that left it complete."""
         self._round: _Round | None = None
@@ -144,7 +145,7 @@ class RepairWorker(Job):
         """Moves the next survey up after a new map, an expired lease, a missed write or damage."""
         if map_ is not self._map:
             self._map, self._owned = map_, owned_groups(map_, self._view.node)
-            self._held = self._owned | left_groups(map_, self._view.node)
+            self._owned_or_left = self._owned | left_groups(map_, self._view.node)
             if not self._owned.any():
                 self._round = None  # Its plan is for groups that have all moved away.
             if map_.group_count != len(self.complete):
@@ -169,7 +170,7 @@ class RepairWorker(Job):
             self._full_due_s = min(self._full_due_s, now_s + _TOMBSTONES_S)
         # Until a group has moved away from an empty disk, readers ask this node about it, and must
         # not take its lack of a block for an answer.
-        asked = self._held if self._trust.is_recovering else self._owned
+        asked = self._owned_or_left if self._trust.is_recovering else self._owned
         self._trust.note_repaired(int(self.complete[asked].min(initial=map_.epoch)))
 
     def _begin(self, map_: ClusterMap, now_s: float) -> None:

@@ -29,7 +29,7 @@ class EmptiedNodes:
         self._member = member
         self._schemes = spare.Schemes()
         self._relieved: frozenset[int] = frozenset()
-        self._estimated_ms: dict[int, int] = {}
+        self._refused_at_ms: dict[int, int] = {}
         self._shown: tuple[ClusterMap, frozenset[int], ClusterMap] | None = None
         """The last result with its inputs, because the planner caches by a map's identity."""
 
@@ -82,16 +82,16 @@ class EmptiedNodes:
 
     async def _fits(self, map_: ClusterMap, demand: DurableDemand, rest: Loads, node: Node) -> bool:
         now_ms = self._member.clock.monotonic_ms()
-        self._estimated_ms = {
-            n: ms for n, ms in self._estimated_ms.items() if now_ms < ms + _RETRY_MS
+        self._refused_at_ms = {
+            n: ms for n, ms in self._refused_at_ms.items() if now_ms < ms + _RETRY_MS
         }
-        if node.id in self._estimated_ms:
+        if node.id in self._refused_at_ms:
             return False
         planned = await asyncio.to_thread(place_without, map_, node.id)
         try:
             check_rest_fits(map_, demand, node.id, rest, planned)
         except FailedPrecondition:
-            self._estimated_ms[node.id] = now_ms
+            self._refused_at_ms[node.id] = now_ms
             return False
         return True
 

@@ -66,9 +66,9 @@ def status(
 ) -> None:
     """Show the cluster's daemons and their versions, capacity, hit rate and fault tolerance.
 
-    The exit status is 6 if there is no leader, a metadata node is unreachable or sick, a data node
-    is down, out or unresponsive, a gateway has died or has a wrong clock, a paired site is down, or
-    files are lost. A draining node that responds is healthy. With
+    The exit status is 6 if there is no leader, a node is sick, a metadata node is unreachable, a
+    data node is down, out or unresponsive, a gateway has died or has a wrong clock, a paired site
+    is down, or files are lost. A draining node that responds is healthy. With
     durable spaces, it warns about every node that uses 80 % or more of its durable capacity. A
     narrow terminal shows fewer columns; `holdfast node list` always shows all of them.
 
