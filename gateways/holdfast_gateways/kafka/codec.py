@@ -163,18 +163,25 @@ class StreamingReader(Reader):
         values: dict[str, Any] = {}
         for name, kind, is_array, is_nullable, _ in fields:
             await self._fill(_WINDOW_BYTES)
-            if is_array:
-                count = self._length(_INT32, False) or 0
-                values[name] = [await self._structure(kind) for _ in self._spend(count)]
-            elif kind == "records":
-                values[name] = await self._batch(self._length(_INT32, True) or 0)
+            if not is_array:
+                values[name] = await self._item(kind, is_nullable)
+            elif (count := self._length(_INT32, is_nullable)) is None:
+                values[name] = None
             else:
-                # Truncate strings to bound their memory. No valid name is that long.
-                value = self._value(kind, is_nullable)
-                values[name] = value[:256] if kind == "string" and value else value
+                values[name] = [await self._item(kind, False) for _ in self._spend(count)]
         await self._fill(_WINDOW_BYTES)
         self._skip_tags()
         return Request(**values)
+
+    async def _item(self, kind: Any, is_nullable: bool) -> Any:
+        if isinstance(kind, tuple):
+            return await self._structure(kind)
+        await self._fill(_WINDOW_BYTES)
+        if kind == "records":
+            return await self._batch(self._length(_INT32, True) or 0)
+        # Truncate strings to bound their memory. No valid name is that long.
+        value = self._value(kind, is_nullable)
+        return value[:256] if kind == "string" and value else value
 
     async def _batch(self, length: int) -> memoryview | int:
         if length > min(self._room, BATCH_BYTES_MAX):

@@ -32,8 +32,8 @@ _LINGER_S = 0.5
 _IDLE_S = 600.0
 _POLL_S = 0.05
 _PIPELINED_MAX = 256
-_STREAMED = (PRODUCE, OFFSET_COMMIT)
-"""These are parsed even beyond `Api.bytes_max`, because their errors are given by partition."""
+_REQUEST_BYTES_MAX = 100 << 20
+"""Beyond this size, Kafka too closes the connection. Only a Produce request may be larger."""
 _ITEMS_MAX = 16_384
 _MERGED_ITEMS_MAX = 1024
 _ITEM_BYTES = 512
@@ -173,9 +173,9 @@ class Connection(Stream):
         if version not in api.versions and key != codec.API_VERSIONS:
             raise MalformedError(f"version {version} of {api.name} is not supported")
         # A client resends its request after a reset, so one that is too large gets an error.
-        can_refuse = key in _STREAMED or (api.has_error_code and not api.is_open)
-        if size < _HEAD.size - 4 or (size > api.bytes_max and not can_refuse):
-            raise MalformedError(f"{api.name} has {size} bytes, and at most {api.bytes_max} fit")
+        bytes_max = api.bytes_max if api.is_open else _REQUEST_BYTES_MAX
+        if size < _HEAD.size - 4 or (size > bytes_max and key != PRODUCE):
+            raise MalformedError(f"{api.name} has {size} bytes, and at most {bytes_max} fit")
         return api
 
     async def _dispatch(self, exchange: _Exchange) -> None:
@@ -187,11 +187,11 @@ class Connection(Stream):
         reader: codec.Reader
         if size < exchange.size:
             reader = codec.StreamingReader(self.read, unread, size, items_max)
-            if api.key in _STREAMED:
-                client_id, request = await reader.receive(api.key, exchange.version)
-            else:
+            if api.has_error_code:
                 await reader.discard(unread)
                 client_id, request = "", Request()
+            else:  # Its errors are given for each item, so the items must be read.
+                client_id, request = await reader.receive(api.key, exchange.version)
             request.is_too_large = True
         else:
             await self.fill(frame := uncleared(unread))
@@ -304,9 +304,11 @@ def _renumbered(frame: bytes, correlation_id: int) -> bytes:
 async def _handle(api: Api, call: Call, request: Request) -> Response | None:
     if hasattr(request, "is_too_new"):
         return {**await api_versions(call, request), "error_code": ErrorCode.unsupported_version}
-    if hasattr(request, "is_too_large") and api.has_error_code:
+    if hasattr(request, "is_too_large") and api.key != PRODUCE:
         text = f"a {api.name} request may have at most {api.bytes_max} bytes"
-        return call.failed(KafkaError(ErrorCode.message_too_large, text))
+        call.refusal = KafkaError(ErrorCode.message_too_large, text)
+        if api.has_error_code:
+            return call.failed(call.refusal)
     # Wait until the tenant is within its memory budget. Produce must not wait, because its batches
     # could then overtake one another.
     if not api.is_open and api.key != PRODUCE:

@@ -179,6 +179,8 @@ class Call:
         self.memory = Reservation(self.broker.responses, self.tenant)
         self.code = ErrorCode.none
         """The first error in the response."""
+        self.refusal: KafkaError | None = None
+        """Set if the request is too large. Its strings may be truncated, so no item is tried."""
         self.throttle_ms = 0
         self.is_fault = False
         self._retriable = retriable
@@ -193,6 +195,8 @@ class Call:
 
         The items that remain when the time limit is reached fail with a retriable error.
         """
+        if self.refusal is not None:
+            return [self.failed(self.refusal) for _ in items]
         ends_s = time.monotonic() + _ITEMS_S_MAX
 
         def attempt(cluster: Cluster, item: Sequence[Any]) -> Response | Exception:

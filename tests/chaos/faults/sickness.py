@@ -61,9 +61,10 @@ def _suffer(world, random, node: Daemon, fault, words, *, is_slow=False, stays=F
             began_s = world.now()
             try:
                 wait_for("a report", lambda: _is_named(world, node, words), _DEADLINE_S)
+                world.note(f"{node.name} was named after {world.now() - began_s:.0f} s")
                 if not stays:
                     wait_for("its exclusion", lambda: not _is_up(world, node), _DEADLINE_S)
-                world.note(f"{node.name} was found sick after {world.now() - began_s:.0f} s")
+                    world.note(f"{node.name} was down after {world.now() - began_s:.0f} s")
                 wait_for("puts", lambda: _takes_puts(volumes, random), _DEADLINE_S)
             except holdfast.DeadlineExceeded as error:
                 world.violations.append(Violation("writes_stopped", f"{node.name}: {error}"))

@@ -3,15 +3,20 @@
 import struct
 import tracemalloc
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from kio.schema.delete_topics.v4.request import DeleteTopicsRequest
+from kio.schema.describe_groups.v5.request import DescribeGroupsRequest
 from kio.schema.errors import ErrorCode
+from kio.schema.metadata.v8.request import MetadataRequestTopic
 from kio.schema.produce.v7.request import PartitionProduceData
 from kio.schema.sasl_handshake.v0.request import SaslHandshakeRequest
 
 from tests.support.client.audit_tenants import wait_for_refusals
-from tests.support.kafka.clients import Wire, frame
+from tests.support.kafka.clients import Wire, frame, until_served
 from tests.support.kafka.record_requests import ALL_TOPICS, batch, produce, produce_request
 
 
@@ -108,3 +113,38 @@ def test_an_oversized_group_request_gets_an_error_and_keeps_its_connection(wire,
     wire.sendall(struct.pack(">ihhi", 8 + (5 << 20), api, version, 7) + bytes(5 << 20))
     assert wire.response(api, version).error_code == ErrorCode.message_too_large
     assert wire.call(ALL_TOPICS).brokers
+
+
+def test_oversized_admin_requests_fail_in_librdkafka_and_change_nothing(kafka, library, topic):
+    admin, padding = kafka.admin(), {f"setting-{number}": "x" * 30_000 for number in range(40)}
+    created = admin.create_topics([NewTopic(f"{topic}.new", 1, config=padding)])
+    entries = [
+        ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+        for name, value in {"retention.ms": "60000", **padding}.items()
+    ]
+    before = library.streams.describe(topic)
+    altered = admin.incremental_alter_configs(
+        [ConfigResource("topic", topic, incremental_configs=entries)]
+    )
+    for future in (*created.values(), *altered.values()):
+        with pytest.raises(KafkaException, match="MSG_SIZE_TOO_LARGE"):
+            future.result(60)
+    assert f"{topic}.new" not in admin.list_topics(timeout=60).topics
+    assert library.streams.describe(topic) == before
+
+
+def test_oversized_requests_with_errors_by_item_keep_their_connection(wire, topic):
+    def call_padded(request):
+        data = frame(request)[4:] + bytes(2 << 20)
+        wire.sendall(struct.pack(">i", len(data)) + data)
+        return wire.response(request.__api_key__, request.__version__)
+
+    named = replace(ALL_TOPICS, topics=(MetadataRequestTopic(name=topic),))
+    assert [it.error_code for it in call_padded(named).topics] == [ErrorCode.message_too_large]
+    assert topic in [it.name for it in call_padded(ALL_TOPICS).topics]
+    groups = DescribeGroupsRequest(groups=(topic,), include_authorized_operations=False)
+    group = until_served(lambda: call_padded(groups).groups[0])
+    assert (group.group_id, group.group_state) == (topic, "Dead")
+    deletion = DeleteTopicsRequest(topic_names=(topic,), timeout=timedelta(seconds=60))
+    assert call_padded(deletion).responses[0].error_code == ErrorCode.message_too_large
+    assert produce(wire, topic, batch()).base_offset == 0

@@ -35,7 +35,7 @@ async def commit(call: Call, request: Request) -> Response:
     if call.version == 0:  # A request of version 0 names no member.
         request.generation_id_or_member_epoch, request.member_id = -1, ""
     try:
-        if hasattr(request, "is_too_large"):
+        if call.refusal is not None:
             raise KafkaError(ErrorCode.invalid_commit_offset_size)
         await _check_member(call, request)
         errors = await call.run(lambda cluster: _store(cluster, name, offsets))
