@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from holdfast_datanode.cluster.traffic import WINDOW_S
 from holdfast_datanode.cluster.view import View
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node
 from holdfast_kvstore.errors import HoldfastError
@@ -126,15 +127,18 @@ class FolderWatch(Job):
 class Vitals:
     """Builds the `NodeVitals` of each heartbeat from the results of its `jobs`."""
 
-    def __init__(self, probe: PeerProbe, folder: Path) -> None:
+    def __init__(
+        self, probe: PeerProbe, folder: Path, monotonic_s: Callable[[], float] = time.monotonic
+    ) -> None:
         self._pauses, self._probe, self._folder = PauseMeter(), probe, FolderWatch(folder)
         self.jobs = (self._pauses, self._probe, self._folder)
-        self._before: tuple[float, Mapping[str, Any]] = (time.monotonic(), {})
+        self._monotonic_s = monotonic_s
+        self._before: Mapping[str, Any] = {}
+        self._moved: deque[tuple[float, int]] = deque()
         self._disk_ms: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
 
     def measure(self, stats: Mapping[str, Any], *, is_behind: bool) -> pb.NodeVitals:
-        now_s, (then_s, then) = time.monotonic(), self._before
-        self._before = now_s, stats
+        now_s, then, self._before = self._monotonic_s(), self._before, stats
 
         def growth(name: str) -> int:
             return int(stats.get(name, 0) - then.get(name, 0))
@@ -148,7 +152,17 @@ class Vitals:
             disk_waiting_ms=stats.get("flash_waiting_us", 0) / 1000,
             is_flash_failed=bool(stats.get("flash_failed")),
             is_folder_full=self._folder.is_full,
-            moved_bytes_per_s=sum(map(growth, _MOVED)) / max(now_s - then_s, 1e-3),
+            moved_bytes_per_s=self._moved_bytes_per_s(stats, now_s),
             is_behind=is_behind,
             probes=self._probe.probes.values(),
         )
+
+    def _moved_bytes_per_s(self, stats: Mapping[str, Any], now_s: float) -> float:
+        """Returns the mean of the last seconds. A paused node works in bursts, which must not make
+        it look busy."""
+        samples = self._moved
+        samples.append((now_s, moved := sum(int(stats.get(name, 0)) for name in _MOVED)))
+        while len(samples) > 1 and samples[1][0] <= now_s - WINDOW_S:
+            samples.popleft()
+        then_s, before = samples[0]
+        return (moved - before) / max(now_s - then_s, WINDOW_S)
