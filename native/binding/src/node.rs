@@ -408,11 +408,7 @@ impl Node {
         ticket: &[u8],
         deadline_ms: u32,
     ) -> PyResult<u64> {
-        let peer = Peer {
-            node: peer_node,
-            address: peer_address,
-            ticket: exactly("ticket", ticket)?,
-        };
+        let peer = peer_of(peer_address, peer_node, ticket)?;
         py.detach(|| self.0.probe_peer(&peer, deadline_ms))
             .map_err(PyConnectionError::new_err)
     }
@@ -425,11 +421,7 @@ impl Node {
         ticket: &[u8],
         deadline_ms: u32,
     ) -> PyResult<u64> {
-        let peer = Peer {
-            node: peer_node,
-            address: peer_address,
-            ticket: exactly("ticket", ticket)?,
-        };
+        let peer = peer_of(peer_address, peer_node, ticket)?;
         py.detach(|| self.0.catch_up(&peer, deadline_ms))
             .map_err(node_error)
     }
@@ -493,4 +485,12 @@ pub(crate) fn surveyed_spaces(
 pub fn flash_owner<'py>(py: Python<'py>, head: &[u8]) -> Option<(Bound<'py, PyBytes>, u64)> {
     let (cluster, node) = holdfast_node::owner_of(head)?;
     Some((PyBytes::new(py, &cluster), node))
+}
+
+fn peer_of(address: String, node: u64, ticket: &[u8]) -> PyResult<Peer> {
+    Ok(Peer {
+        node,
+        address,
+        ticket: exactly("ticket", ticket)?,
+    })
 }
