@@ -182,6 +182,9 @@ class Connection:
                 return secured.do_handshake()
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
                 self._wait(end_s, to_write=isinstance(error, ssl.SSLWantWriteError))
+            except OSError:
+                self._clear_tls_errors()
+                raise
 
     def _send(self, data: bytes, end_s: float) -> None:
         rest: bytes | memoryview = data
@@ -192,6 +195,9 @@ class Connection:
                 rest = memoryview(rest)[sent:]
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
                 self._wait(end_s, to_write=not isinstance(error, ssl.SSLWantReadError))
+            except OSError:
+                self._clear_tls_errors()
+                raise
 
     def _receive(self, nbytes: int, end_s: float) -> bytes:
         while True:
@@ -200,6 +206,17 @@ class Connection:
                 return self._socket.recv(nbytes)
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 continue
+            except OSError:
+                self._clear_tls_errors()
+                raise
+
+    def _clear_tls_errors(self) -> None:
+        """Empties OpenSSL's error queue of this thread. Python leaves a failed write in it
+        (python/cpython#148594), which then fails the other TLS connections of the event loop.
+        The `ssl` module has no call for this, but it empties the queue for each new TLS object."""
+        if isinstance(secured := self._socket, ssl.SSLSocket):
+            unused = ssl.MemoryBIO()
+            secured.context.wrap_bio(unused, unused, server_hostname=secured.server_hostname)
 
     def _wait(self, end_s: float, *, to_write: bool = False) -> None:
         if self._is_aborted:

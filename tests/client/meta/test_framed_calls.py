@@ -216,6 +216,39 @@ def test_tls_carries_large_calls_and_a_client_certificate(member, connect, tmp_p
     assert client.call(READ_FILES, request, PATIENCE_S).results[0].cursor == b"ab" * (4 << 20)
 
 
+@pytest.mark.parametrize("request_bytes", [1, 8 << 20], ids=["receiving", "sending"])
+def test_a_lost_member_breaks_no_other_tls_connection_of_the_loop(
+    member, connect, tmp_path, request_bytes
+):
+    context, pem = server_tls(tmp_path), tmp_path / "tls.pem"
+    lost = member(tls=context)
+    client = connect(lost.address, tls=holdfast.Tls(pem))
+    read(client)
+
+    async def echo(reader, writer):
+        with closing(writer):
+            writer.write(await reader.readline())
+
+    async def echoed_after_the_loss():
+        async with await asyncio.start_server(echo, "127.0.0.1", ssl=context) as server:
+            address, trust = (
+                server.sockets[0].getsockname(),
+                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+            )
+            trust.load_verify_locations(pem)
+            reader, writer = await asyncio.open_connection(*address, ssl=trust)
+            with closing(writer):
+                lost.stop()
+                assert lost.hung_up.wait(PATIENCE_S)
+                operations = [ns.ReadOperation(path="a" * request_bytes)]
+                with pytest.raises(holdfast.Unavailable):
+                    await on_loop(lambda: read(client, 0.7, operations=operations))
+                writer.write(b"still here\n")
+                return await reader.readline()
+
+    assert asyncio.run(echoed_after_the_loss()) == b"still here\n"
+
+
 def test_no_call_is_sent_to_a_member_that_tls_does_not_vouch_for(member, connect, tmp_path):
     secured, plain = member(tls=server_tls(tmp_path)), member()
     server_tls(tmp_path / "other")
