@@ -99,7 +99,8 @@ class Deployment:
 
     def validate(self, *options, accepted):
         done = self.holdfast("validate", "--json", *PATIENT, *options, status=None)
-        assert done.returncode == (0 if accepted else 6), (done, self.machines.logs())
+        output = f"{done.stdout}\n{done.stderr}\n{self.machines.logs()}"
+        assert done.returncode == (0 if accepted else 6), output
         report = json.loads(done.stdout)
         assert report["accepted"] is accepted
         return report

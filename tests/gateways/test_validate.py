@@ -2,12 +2,15 @@
 
 import json
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import holdfast
+from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_gateways.fuse.mount_points import missing_requirement
+from holdfast_proto.meta_pb2 import NODE_STATE_DOWN
 from tests.support.client.command_runner import run_with, runner
 from tests.support.patience import PATIENT
 
@@ -31,6 +34,29 @@ def test_too_few_data_nodes_are_a_problem(served, tmp_path):
     run = runner(served, tmp_path / "context.toml")
     shown = run(*QUICK, "--wait", "0", "--data-nodes", "9", expect=ExitCode.UNHEALTHY).stdout
     assert "of 9 have joined" in shown and shown.endswith("The cluster is rejected.\n")
+
+
+@pytest.mark.full
+def test_it_waits_for_a_node_that_listens_and_is_listed_as_up_but_does_not_serve(tmp_path):
+    with holdfast.LocalCluster(holdfast.LocalLayout(data_nodes=2)) as local:
+        run, node = runner(local, tmp_path / "context.toml"), local.data_nodes[0]
+
+        def tenants_until_the_node_is_down():
+            try:
+                wait_for("the node to be down", is_a_node_down, 60)
+                return [tenant.name for tenant in local.admin.list_tenants()]
+            finally:
+                node.resume()
+
+        def is_a_node_down():
+            return any(it.state == NODE_STATE_DOWN for it in local.admin.list_nodes().nodes)
+
+        run(*QUICK, "--wait", "120s")
+        node.pause()
+        with ThreadPoolExecutor() as pool:
+            tenants = pool.submit(tenants_until_the_node_is_down)
+            assert run(*QUICK, "--wait", "120s").stdout.endswith("The cluster is accepted.\n")
+        assert tenants.result() == [local.tenant]
 
 
 def test_clean_up_deletes_only_what_killed_validations_left(served, tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Iterator
 
 from holdfast import AdminClient
@@ -32,8 +33,13 @@ def log_advice(unit: str) -> str:
     return f"check its firewall, and its log: journalctl -u holdfast-{unit}"
 
 
-def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int) -> bool:
-    """Whether every daemon has started, every member votes, and data nodes have their groups."""
+def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int, since_s: float) -> bool:
+    """Whether every daemon has started, every member votes, and data nodes have their groups.
+
+    A node that is restarting can still be listed as up. So each member must accept a connection,
+    and each data node must have sent a heartbeat after the monotonic time `since_s`.
+    """
+    waited_ms = 1000 * (time.monotonic() - since_s)
     try:
         status = admin.status()
     except (Unavailable, DeadlineExceeded) as error:
@@ -48,8 +54,8 @@ def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int) -> bool:
         and all(node.groups or node.state != pb.NODE_STATE_UP for node in status.nodes)
         and not any(node.groups_to_move for node in status.nodes)
         and all(_listens(one) for addresses in inventory.gateways.values() for one in addresses)
-        # Connect to each node too, because one that is restarting can still be listed as up.
-        and all(_listens(node.tcp_address) for node in status.nodes)
+        and all(_listens(member.address) for member in status.members)
+        and all(node.heartbeat_age_ms < waited_ms for node in status.nodes)
     )
 
 
@@ -104,7 +110,8 @@ def _datanodes(status: pb.StatusReply, inventory: Inventory, expected: int) -> I
     for node in status.nodes:
         if not is_responsive(node):
             state = pb.NodeState.Name(node.state).removeprefix("NODE_STATE_").lower()
-            faults.append(problem(node_subject(node), f"is {state}, without heartbeats", advice))
+            next_step = f"`holdfast status` says whether it is sick; otherwise {advice}"
+            faults.append(problem(node_subject(node), f"is {state}, and does not serve", next_step))
     if len(status.nodes) < max(1, expected) and not faults:
         found = f"{len(status.nodes)} of {max(1, expected)} have joined"
         faults.append(problem(subject, found, f"for each of the others, {advice}"))

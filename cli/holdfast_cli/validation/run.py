@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from importlib import import_module
 from typing import Any
 
@@ -79,10 +81,11 @@ class Validation:
     def _check_health(self) -> pb.StatusReply | None:
         expected = (self._plan.inventory, self._plan.data_nodes)
         try:
-            if self._plan.wait_s and not health.is_ready(self._admin, *expected):
+            if self._plan.wait_s:
                 inform(f"waiting up to {self._plan.wait_s:g} s for the cluster to be ready")
+                is_ready = partial(health.is_ready, self._admin, *expected, time.monotonic())
                 with contextlib.suppress(DeadlineExceeded):
-                    wait_for("", lambda: health.is_ready(self._admin, *expected), self._plan.wait_s)
+                    wait_for("", is_ready, self._plan.wait_s)
             status, findings = health.check_health(self._connection, self._admin, *expected)
         except (Unavailable, DeadlineExceeded) as error:
             if error.reason is Reason.UNTRUSTED:
