@@ -5,7 +5,7 @@ use crate::support::striped::{
     BLOCK, BLOCKS, DEADLINE_MS, durable, get, nodes, put, scheme, striped,
 };
 use crate::support::{
-    Memory, SPACE, TENANT, call, client, config, keys_of, map, random_bytes, ticket,
+    Memory, SPACE, TENANT, call, client, config, eventually, keys_of, map, random_bytes, ticket,
 };
 use holdfast_client::{ClientConfig, NodeEntry, OperationKind, SpaceOwners};
 use holdfast_wire::{KeyStatus, TicketKind};
@@ -34,6 +34,11 @@ fn a_durable_put_waits_for_its_whole_quorum() {
 
 #[test]
 fn a_durable_put_that_ends_short_leaves_its_chunks() {
+    eventually("a deadline between two attempts", put_short_and_then_whole);
+}
+
+/// Returns `None` if the deadline interrupted a write, which rightly has the status `Unknown`.
+fn put_short_and_then_whole() -> Option<()> {
     let nodes = nodes(6);
     let owners: Vec<&ScriptedNode> = nodes.iter().collect();
     let client = durable(&owners, scheme(), 5);
@@ -42,7 +47,11 @@ fn a_durable_put_that_ends_short_leaves_its_chunks() {
         nodes[number].behave(Behaviour::Busy);
     }
     let keys = keys_of(BLOCKS, 3);
-    assert_eq!(short_put(&client, &keys, &bytes), [KeyStatus::Busy; BLOCKS]);
+    let short = short_put(&client, &keys, &bytes);
+    if short.contains(&KeyStatus::Unknown) {
+        return None;
+    }
+    assert_eq!(short, [KeyStatus::Busy; BLOCKS]);
     assert!([0, 2, 5].iter().all(|at| nodes[*at].blocks() == BLOCKS));
     for number in [1, 3, 4] {
         nodes[number].behave(Behaviour::Honest);
@@ -51,6 +60,7 @@ fn a_durable_put_that_ends_short_leaves_its_chunks() {
     let (found, got) = get(&client, &keys, BLOCK);
     assert_eq!(found, [KeyStatus::Hit; BLOCKS]);
     assert!(got == bytes);
+    Some(())
 }
 
 #[test]
