@@ -7,6 +7,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from random import Random
 
 import holdfast
@@ -189,6 +190,10 @@ def suspend(scene: Scene, volume: VolumeModel) -> None:
         "not_healed",
         "the resumed tenant is refused",
     )
+    # The home's client renews its tickets for data nodes within seconds, and not at once.
+    for each in (volume, outgoing):
+        read = partial(is_refused, holdfast.PermissionDenied, scene.read, each, volume.home)
+        eventually(lambda it=read: not it(), "not_healed", "the resumed tenant cannot read")
 
 
 def cut_off(scene: Scene, volume: VolumeModel) -> None:
