@@ -111,7 +111,7 @@ class Attributes:
 
     def _getattr(self, request: FuseRequest, node: Node) -> EntryReply:
         if node.entry.is_dir:
-            self._mount.kernel.check_names(node)
+            self._mount.kernel.check_names(node, request.pid)
         if self._is_snapshot:
             self._mount.key.verify()
         else:

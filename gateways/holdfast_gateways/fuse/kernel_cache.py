@@ -14,7 +14,7 @@ import errno
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from threading import Lock
 from time import monotonic, sleep
@@ -33,6 +33,9 @@ _REPLY_S = 0.02
 _EXPIRY_S = 5.0
 """The longest wait for the kernel to expire names. The wait is limited because the kernel needs the
 directory's lock for that, and the calling program may hold the lock."""
+_RETRY_S = 120.0
+"""The longest wait of a thread whose first wait has failed. It walks the path again and so holds no
+lock, but each other program that takes the lock delays the expiry by `_EXPIRY_S`."""
 _UNEXPIRED_S = 0.2
 """How long a kernel that cannot expire names may cache a directory's name. With such a kernel, the
 mount waits this long before it gives up a recalled subtree lease."""
@@ -52,6 +55,8 @@ class _Grant:
     walkable_until_s: float
     """The time until which the kernel caches the directory's attributes."""
     expiry: Future[None] | None = None
+    refused_threads: set[int] = field(default_factory=set)
+    """The threads that got ESTALE while they waited for `expiry`."""
 
 
 class KernelCache:
@@ -162,10 +167,11 @@ class KernelCache:
 
     # ------------------------------------------------------------------------ expiring
 
-    def check_names(self, directory: Node) -> None:
+    def check_names(self, directory: Node, thread: int) -> None:
         """Expires the kernel's cached names in a directory if they may be outdated, and waits.
 
-        If that takes too long, ESTALE makes the kernel walk the path again without its cache.
+        If that takes too long, ESTALE makes the kernel walk the path again without its cache. It
+        does so only once, and reports a second ESTALE to the program.
         """
         grant = self._grants.get(directory)
         if grant is None or grant.first_s > self.trusted_since_s():
@@ -174,7 +180,9 @@ class KernelCache:
         if grant.first_s <= self.trusted_since_s():
             with self._lock:
                 expiry = self._expire(directory, grant)
-            if wait([expiry], _EXPIRY_S).not_done:
+            if wait([expiry], _RETRY_S if thread in grant.refused_threads else _EXPIRY_S).not_done:
+                if thread:  # All threads outside this PID namespace have the number 0.
+                    grant.refused_threads.add(thread)
                 raise failure(errno.ESTALE)
 
     def expire_walkable(self, *, is_waiting: bool) -> None:

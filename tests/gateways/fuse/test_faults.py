@@ -3,12 +3,14 @@
 import contextlib
 import errno
 import fcntl
+import itertools
 import os
 import random
 import select
 import signal
 import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -215,3 +217,40 @@ def test_failed_calls_do_not_keep_data_from_collection(tmp_path):
             assert (point / "pinned").exists()
             volume.batch.delete(["pinned", "f"])
             wait_for("the collection", lambda: not stored_bytes(), WAIT_S)
+
+
+@pytest.mark.full
+def test_creates_in_one_directory_outlast_a_lease_that_ends_during_a_stall(tmp_path):
+    """Each create holds the directory's lock, which the kernel needs to expire cached names."""
+    layout = holdfast.LocalLayout(arena_mib=64, flash_mib=128, down_after_ms=60_000)
+    outcomes, numbers, is_done = [], itertools.count(), threading.Event()
+
+    def create(directory):
+        while not is_done.wait(0.01):
+            path = directory / f"new-{next(numbers)}"
+            outcomes.append(errno_of(lambda it=path: it.touch(exist_ok=False)))
+
+    def wait_for_creates(count):
+        wanted = len(outcomes) + count
+        wait_for("more creates", lambda: len(outcomes) > wanted, WAIT_S)
+
+    with holdfast.LocalCluster(layout) as local, local.connect(timeouts=PATIENT) as cluster:
+        volume, member = cluster.volume("v", create=True), local.members[0]
+        volume.put("d/other", b"")
+        with Mount(local, "v", tmp_path / "m") as point, ThreadPoolExecutor(5) as pool:
+            creators = [pool.submit(create, point / "d") for _ in range(4)]
+            try:
+                for _ in range(5):
+                    wait_for_creates(600)
+                    member.pause()
+                    recall = pool.submit(volume.put, "d/other", b"changed")
+                    threading.Event().wait(2.5)
+                    member.resume()
+                    recall.result()
+                wait_for_creates(10)
+            finally:
+                is_done.set()
+                member.resume()
+            assert [it.result() for it in creators] == [None] * 4
+        assert set(outcomes) == {0}
+        assert len(list(volume.list("d/"))) == len(outcomes) + 1
