@@ -378,8 +378,8 @@ class RdmaDriver:
                         "into smaller regions"
                     )
                 why = f"failed to register {nbytes} bytes with {device.name} {cause}"
-                self._link.not_registered(domain, why)
                 self._warn(why)
+                self._link.not_registered(domain, why)
         with self._registered:
             self._registered.notify_all()
 
