@@ -2,6 +2,7 @@
 
 mod durable;
 mod free_memory;
+mod together;
 
 use std::collections::HashMap;
 use std::net::TcpListener;

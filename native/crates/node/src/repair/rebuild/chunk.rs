@@ -54,28 +54,35 @@ struct Stripe<'a> {
 }
 
 impl Stripe<'_> {
-    /// Decodes shards until it finds one that no owner holds. The search starts at this node's
-    /// owner position, so that owners that rebuild at the same time choose different shards.
+    /// Decodes a shard that no owner holds, and that no other owner is going to choose.
+    ///
+    /// Each owner that decodes takes the shard of its own place if that one is missing. The others
+    /// share the remaining shards in the order of their places. An owner's choice is therefore the
+    /// same whether or not the others have finished.
     fn make_missing(
         &mut self,
         workspace: &mut Workspace,
         lost: &Lost,
         chunk: &mut [u8],
     ) -> Option<ShardTail> {
-        let shards = self.checksums.len();
+        let (shards, own) = (self.checksums.len(), usize::from(lost.place));
         let shard_bytes = chunk.len() - SHARD_TAIL_BYTES;
-        for index in (0..shards).map(|turn| (usize::from(lost.place) + turn) % shards) {
-            if self.checksums[index].is_some() {
-                continue;
+        let mut make_if_missing = |index: usize| {
+            if self.checksums.get(index)?.is_some() {
+                return None;
             }
             let tail = self.present[0].tail.version.tail(index);
             let checksum = self.make(workspace, &tail, &mut chunk[..shard_bytes])?;
             let crc = tail.chunk_checksum(checksum);
-            if lost.sources.iter().all(|source| source.crc != crc) {
-                return Some(tail);
-            }
-        }
-        None
+            (lost.sources.iter().all(|source| source.crc != crc)).then_some(tail)
+        };
+        make_if_missing(own).or_else(|| {
+            let decoding = lost.decoding_places(shards);
+            let earlier = decoding.iter().filter(|place| **place < own);
+            let turn = earlier.filter(|it| make_if_missing(**it).is_none()).count();
+            let unclaimed = (0..shards).filter(|it| *it != own && !decoding.contains(it));
+            unclaimed.filter_map(make_if_missing).nth(turn)
+        })
     }
 
     fn make(

@@ -141,6 +141,15 @@ impl Lost {
         }
     }
 
+    /// The places of the owners that must decode a shard. The first ones without a shard do not:
+    /// they copy those of the previous owners, which have no place.
+    pub(super) fn decoding_places(&self, shards: usize) -> Vec<usize> {
+        let places = || self.sources.iter().map(|it| usize::from(it.place));
+        let inherited = places().filter(|place| *place >= shards).count();
+        let lacking = (0..shards).filter(|place| places().all(|it| it != *place));
+        lacking.skip(inherited).collect()
+    }
+
     pub(crate) fn key(&self) -> RecordKey {
         RecordKey::new(self.space, &self.id)
     }

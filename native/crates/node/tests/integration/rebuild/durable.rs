@@ -16,8 +16,8 @@ use crate::{durable, stamps};
 const ALL_GROUPS: usize = GROUPS as usize;
 
 /// Owners with flash, of a durable space whose write quorum is all of them.
-struct Durable {
-    owners: Owners,
+pub(super) struct Durable {
+    pub(super) owners: Owners,
     images: Vec<CrashImage>,
 }
 
@@ -29,7 +29,7 @@ fn start(place: usize, image: &CrashImage) -> Rig {
 }
 
 impl Durable {
-    fn of(mut owners: Owners) -> Self {
+    pub(super) fn of(mut owners: Owners) -> Self {
         let images: Vec<_> = owners.rigs.iter().map(|_| durable::image()).collect();
         owners.rigs = images
             .iter()
@@ -44,7 +44,7 @@ impl Durable {
         stamps::open(&self.owners.rigs[place], self.owners.space.spec.block_bytes)
     }
 
-    fn put(&self, place: usize, number: u64, counter: u64, block: &Block) {
+    pub(super) fn put(&self, place: usize, number: u64, counter: u64, block: &Block) {
         let (mut caller, stamp) = (self.open(place), stamps::stamp(counter));
         assert!(stamps::promise(&mut caller, number, stamp));
         let stored = caller.put(stamp.tag(), std::slice::from_ref(block));
@@ -77,7 +77,7 @@ impl Durable {
     }
 
     /// A request by which the last node hands over to the one before it.
-    fn moving(&mut self) -> SurveyRequest {
+    pub(super) fn moving(&mut self) -> SurveyRequest {
         let last = self.owners.rigs.len() - 1;
         (self.owners.space.owners, self.owners.space.write_quorum) = (last as u8, last as u8);
         let mut request = self.owners.request();
