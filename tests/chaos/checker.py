@@ -44,13 +44,9 @@ def check_history(
     return violations
 
 
-def check_progress(
-    operations: Iterable[Operation], spaces: Iterable[SpaceSpec], until_s: float
-) -> list[Violation]:
+def check_progress(operations: Iterable[Operation], spaces: Iterable[SpaceSpec]) -> list[Violation]:
     """A cluster that acknowledges nothing breaks no other rule, so that is a violation itself."""
-    counts = Counter(
-        (call.space, call.kind) for call in operations if call.acknowledged and call.end_s < until_s
-    )
+    counts = Counter((call.space, call.kind) for call in operations if call.acknowledged)
     return [
         Violation("no_progress", f"only {count} {kind}s were acknowledged", space.name)
         for space in spaces

@@ -20,6 +20,8 @@ from tests.chaos.workloads.interface import Workload
 from tests.chaos.world import REPAIR_QUIET_S, World
 
 _WARM_UP_S = 3.0
+_OVERTIME_S = 120.0
+"""How much longer the faults may go on, because a slow machine has made too few calls."""
 _STOP_DEADLINE_S = CALL_DEADLINE_S + 30
 
 
@@ -48,10 +50,10 @@ def run(world: World, seed: int, seconds: float, faults: Sequence[str]) -> Outco
     healed_s = None
     try:
         try:
-            _inject(world, schedule(seed, faults), seconds, outcome.faults)
+            _inject(world, schedule(seed, faults), seconds, outcome.faults, workloads)
         finally:
             traffic.stop()
-            stopped_s = world.now()
+            outcome.violations += _shortfalls(world, workloads)
         world.note("wait for the cluster to heal")
         world.heal(REPAIR_QUIET_S)
         healed_s = world.now()
@@ -69,18 +71,29 @@ def run(world: World, seed: int, seconds: float, faults: Sequence[str]) -> Outco
         outcome.other_calls += workload.outcomes()
     world.note("check the history")
     outcome.violations += world.violations
-    outcome.violations += check_progress(world.history, world.spaces, stopped_s)
     outcome.violations += check_history(
         world.history, world.all_spaces, world.disk_losses, healed_s
     )
     return outcome
 
 
+def _shortfalls(world: World, workloads: Sequence[Workload]) -> list[Violation]:
+    return check_progress(world.history, world.spaces) + [
+        Violation("no_progress", message, subject)
+        for workload in workloads
+        for subject, message in workload.shortfalls()
+    ]
+
+
 def _inject(
-    world: World, faults: Iterator[tuple[str, Random]], seconds: float, counts: Counter[str]
+    world: World,
+    faults: Iterator[tuple[str, Random]],
+    seconds: float,
+    counts: Counter[str],
+    workloads: Sequence[Workload],
 ) -> None:
     world.hold(_WARM_UP_S)
-    while world.now() < seconds:
+    while world.now() < seconds + (_OVERTIME_S if _shortfalls(world, workloads) else 0):
         name, random = next(faults)
         heals, gap_s = random.random() < 0.5, random.uniform(0.5, 2)
         counts[name] += 1

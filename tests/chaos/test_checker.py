@@ -122,6 +122,5 @@ def test_a_destroyed_disk_excuses_only_earlier_writes_without_a_spare(
 def test_a_space_needs_acknowledged_calls_of_each_kind() -> None:
     good = history(";".join(["put STORED 1; get HIT 1; delete HIT"] * ACKNOWLEDGED_MIN))
     bad = history(";".join(["put BUSY 1; get MISS; delete MISS"] * ACKNOWLEDGED_MIN))
-    assert check_progress(good, [SPACE], until_s=1000) == []
-    assert [it.rule for it in check_progress(bad, [SPACE], until_s=1000)] == ["no_progress"]
-    assert check_progress(good, [SPACE], until_s=3) != []
+    assert check_progress(good, [SPACE]) == []
+    assert [it.rule for it in check_progress(bad, [SPACE])] == ["no_progress"]

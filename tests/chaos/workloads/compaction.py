@@ -70,11 +70,13 @@ class Compaction(Workload):
     def outcomes(self) -> Counter[str]:
         return self._outcomes
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        is_short = self._outcomes["compacted produce ok"] < ACKNOWLEDGED_MIN
+        return [(_TOPIC, "few records were acknowledged")] if is_short else []
+
     def check(self) -> list[Violation]:
         """Compares the topic with the model until it is fully compacted, and deletes it."""
         broken = []
-        if self._outcomes["compacted produce ok"] < ACKNOWLEDGED_MIN:
-            broken.append(("no_progress", "few records were acknowledged"))
         if unanswered := self._producer.flush(_DEADLINE_S):
             broken.append(("unusable", f"{unanswered} records are unanswered"))
 

@@ -24,6 +24,10 @@ class Workload(ABC):
     def step(self, random: Random) -> None:
         """Makes a few calls, each with a deadline."""
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        """Returns what has been tested too little so far, and why. `step` may run meanwhile."""
+        return []
+
     def check(self) -> list[Violation]:
         """Checks a model of the workload's own once the cluster has healed.
 

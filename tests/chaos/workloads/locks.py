@@ -48,12 +48,14 @@ class Locks(Workload):
         self._increments[lock].append(Increment(count, start_s, self.world.now(), mount.name))
         return True
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        unused = [lock for lock in _LOCKS if self.threads and not self._increments[lock]]
+        return [(lock, "no increment succeeded") for lock in unused]
+
     def check(self) -> list[Violation]:
         """A last increment through each mount shows that no lock is left behind."""
         violations = []
         for lock, increments in self._increments.items():
-            if self.threads and not increments:
-                violations.append(Violation("no_progress", "no increment succeeded", lock))
             violations += [
                 Violation("unusable", f"{mount.name} cannot increment the counter", lock)
                 for mount in self.world.mounts

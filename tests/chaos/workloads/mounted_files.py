@@ -98,6 +98,10 @@ class MountedFiles(Workload):
     def _note(self, path: str, start_s: float, text: str) -> None:
         self._calls[path].append(f"  {start_s:8.3f} {self.world.now():8.3f}  {text}")
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        has_edited = any(it.outcomes["mount edit ok"] for it in self.world.mounts)
+        return [("mount", "no edit was acknowledged")] if self.threads and not has_edited else []
+
     def check(self) -> list[Violation]:
         for gateway in (*self.world.mounts, self.world.s3_gateways[0]):
             for path in self._files:
@@ -105,6 +109,4 @@ class MountedFiles(Workload):
                     message = f"{gateway.name} cannot read it: {gateway.failures[-1].error}"
                     self._violations.setdefault(path, Violation("unusable", message, path))
                     break
-        if self.threads and not any(it.outcomes["mount edit ok"] for it in self.world.mounts):
-            self._violations[""] = Violation("no_progress", "no edit was acknowledged", "mount")
         return list(self._violations.values())

@@ -143,18 +143,19 @@ class Objects(Workload):
             message = f"v{value} had the ETag {first}, and has {etag} at {self.world.now():.3f} s"
             self._violations.append(Violation("etag_changed", message, key))
 
-    def check(self) -> list[Violation]:
-        """Reads the kept keys through every gateway, and checks the history of every key."""
+    def shortfalls(self) -> list[tuple[str, str]]:
         writes = Counter(
             call.client.partition("-")[0]
-            for calls in self._calls.values()
+            for calls in list(self._calls.values())
             for call in calls
             if (call.kind, call.outcome) == ("write", "ok")
         )
-        for kind in {gateway.name.partition("-")[0] for gateway in self._gateways}:
-            if writes[kind] < ACKNOWLEDGED_MIN:
-                message = f"only {writes[kind]} writes were acknowledged"
-                self._violations.append(Violation("no_progress", message, kind))
+        kinds = {gateway.name.partition("-")[0] for gateway in self._gateways}
+        short = (kind for kind in kinds if writes[kind] < ACKNOWLEDGED_MIN)
+        return [(kind, f"only {writes[kind]} writes were acknowledged") for kind in short]
+
+    def check(self) -> list[Violation]:
+        """Reads the kept keys through every gateway, and checks the history of every key."""
         for gateway in self._gateways:
             gateway.check_running()
             for key in self._keys:

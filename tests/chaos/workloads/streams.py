@@ -73,11 +73,13 @@ class Streams(Workload):
     def outcomes(self) -> Counter[str]:
         return self._outcomes
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        is_short = sum(map(len, self._acknowledged)) < ACKNOWLEDGED_MIN
+        return [(_TOPIC, "few records were acknowledged")] if is_short else []
+
     def check(self) -> list[Violation]:
         """Compares what the clients saw with what the Python API reads, and deletes the topic."""
         violations = []
-        if sum(map(len, self._acknowledged)) < ACKNOWLEDGED_MIN:
-            violations.append(Violation("no_progress", "few records were acknowledged", _TOPIC))
         if unanswered := self._producer.flush(_DRAIN_DEADLINE_S):
             violations.append(Violation("unusable", f"{unanswered} records are unanswered", _TOPIC))
         logs = [

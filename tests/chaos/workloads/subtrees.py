@@ -56,6 +56,14 @@ class Subtrees(Workload):
         finally:
             self._idle.put(user)
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        found = []
+        for user in self._users:
+            wanted = "with deferred changes" if user.mount.is_write_back else "under a lease"
+            if not user.outcomes[f"{user.mount.name} round {wanted}"]:
+                found.append((user.mount.name, f"no round was {wanted}"))
+        return found
+
     def check(self) -> list[Violation]:
         violations = []
         for user in self._users:
@@ -66,9 +74,6 @@ class Subtrees(Workload):
                 for played in user.rounds
                 if (rule := rule_broken(played, self.world.intervals))
             ]
-            wanted = "with deferred changes" if user.mount.is_write_back else "under a lease"
-            if not user.outcomes[f"{name} round {wanted}"]:
-                violations.append(Violation("no_progress", f"no round was {wanted}", name))
         return violations
 
     def outcomes(self) -> Counter[str]:

@@ -66,11 +66,13 @@ class TopicTable(Workload):
     def outcomes(self) -> Counter[str]:
         return self._outcomes
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        is_short = len(self._acknowledged) < ACKNOWLEDGED_MIN
+        return [(_NAME, "few records were acknowledged")] if is_short else []
+
     def check(self) -> list[Violation]:
         """Compares the table with what was acknowledged, and deletes it and the topic."""
         found = []
-        if len(self._acknowledged) < ACKNOWLEDGED_MIN:
-            found.append(("no_progress", "few records were acknowledged"))
         if unanswered := self._producer.flush(_DRAIN_DEADLINE_S):
             found.append(("unusable", f"{unanswered} records are unanswered"))
         self._producer.purge()

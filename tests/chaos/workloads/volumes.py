@@ -54,15 +54,16 @@ class Volumes(Workload):
     def outcomes(self) -> Counter[str]:
         return sum((user.outcomes for user in self._users), Counter())
 
+    def shortfalls(self) -> list[tuple[str, str]]:
+        short = (user for user in self._users if user.changes < ACKNOWLEDGED_MIN)
+        return [(user.name, f"only {user.changes} changes were acknowledged") for user in short]
+
     def check(self) -> list[Violation]:
         """Reads everything, and then deletes it."""
         violations = []
         for user in self._users:
             user.verify()
             violations += user.violations
-            if user.changes < ACKNOWLEDGED_MIN:
-                message = f"only {user.changes} changes were acknowledged"
-                violations.append(Violation("no_progress", message, user.name))
         mounted = [mount.volume for mount in self.world.subtree_mounts]
         for name in self._cluster.volumes():
             if name in (*_VOLUMES, VOLUME, *mounted):
