@@ -169,3 +169,33 @@ def test_a_disk_that_returns_keeps_the_last_copies_of_kv_blocks(write_quorum):
         wait_for("the moves", lambda: is_filled(local, node_id), WAIT_S)
         first.kill()
         wait_for("the copies", lambda: all(space.exists(keys)), WAIT_S)
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("second_node", ["emptied at once", "emptied later", "returns"])
+def test_no_two_owners_keep_the_same_shard_after_a_rebuild_in_place(second_node):
+    """The test ends long before the periodic survey, which would also find such shards."""
+    with holdfast.LocalCluster(layout(4)) as local, local.connect(timeouts=PATIENT) as cluster:
+        volume, files = fill(local, cluster, "ec:2+2", 150)
+        first, second, *others = local.data_nodes
+        node_id = node_id_of(first)
+        before = info_of(local, node_id)
+        local.admin.set_node_weight(node_id, 3 * before.weight)
+        wait_for("reordered owners", lambda: info_of(local, node_id).groups > before.groups, WAIT_S)
+        wait_for("the moves", lambda: is_filled(local, node_id), WAIT_S)
+        for node in (first, second):
+            node.config_path.write_text(node.config_path.read_text() + SLOWLY)
+        known = len(first.log_path.read_text())
+        if second_node != "emptied later":
+            second.kill()
+        swap_disk(first)
+        if second_node != "emptied at once":
+            wait_for(
+                "a plan", lambda: "chunks missing" in first.log_path.read_text()[known:], WAIT_S
+            )
+        second.start() if second_node == "returns" else swap_disk(second)
+        local.wait_for_nodes(4)
+        wait_for("the rebuild", lambda: is_filled(local, node_id), WAIT_S)
+        for node in others:
+            node.kill()
+        assert volume.batch.get(files) == list(files.values())

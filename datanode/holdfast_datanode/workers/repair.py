@@ -65,6 +65,7 @@ class _Round:
 
     survey: DurableSurvey | None
     """The survey in progress, or None once it has ended."""
+    groups: Groups
     epoch: int
     """The epoch of the survey's map, or 0 if that map says that this node is down."""
     since_s: float
@@ -188,7 +189,7 @@ class RepairWorker(Job):
         survey = durable_survey(
             self._node, self._view, map_, asked, torn_after_s, _STEP_DEADLINE_MS
         )
-        self._round = _Round(survey, serving_epoch(map_, self._view.node), now_s)
+        self._round = _Round(survey, groups.copy(), serving_epoch(map_, self._view.node), now_s)
         self._note_complete(self._round, np.flatnonzero(groups & ~asked).tolist())
 
     def _survey(self, round_: _Round, survey: DurableSurvey) -> None:
@@ -221,6 +222,9 @@ class RepairWorker(Job):
             self._progress["bytes_taken"] += nbytes
         else:
             round_.rebuilt += chunks
+            if chunks and self._view.cut:
+                # Since the survey, another owner may have returned with the same shard, or made it.
+                self._suspect |= round_.groups
             self._progress["chunks_rebuilt"] += chunks
             self._progress["bytes_read"] += bytes_read
         self._progress["chunks_failed"] += failed
@@ -238,6 +242,8 @@ class RepairWorker(Job):
         self._round, now_s = None, time.monotonic()
         if round_.rebuilt:
             _log.info("durable chunks rebuilt", chunks=round_.rebuilt)
+            if self._suspect.any():
+                self._due_s = min(self._due_s, now_s + _SUSPECT_S)
         if self._incomplete.any():
             self._due_s = min(self._due_s, now_s + next(self._pauses))
         else:

@@ -81,6 +81,17 @@ impl Poll<'_> {
         (record.content.is_some() && is_deleted).then_some(newest)
     }
 
+    /// The nodes of the later owners that store the same shard as `own`, and must replace it.
+    pub fn duplicators(&self, own: usize) -> impl Iterator<Item = usize> {
+        let readable = matches!(self.state(), KeyState::Readable(block)
+            if self.rules.data > 0 && self.having(block).any(|(at, _)| at == own));
+        let shard = self.holders[own].content();
+        let later = self.holders[own + 1..].iter();
+        later
+            .filter(move |it| readable && it.place.is_some() && it.content() == shard)
+            .map(|it| it.node)
+    }
+
     /// Whether an earlier holder stores the same shard. Owners come before previous owners.
     fn is_duplicate(&self, holder: usize, block: Content) -> bool {
         let own = self.holders[holder].content();

@@ -134,7 +134,7 @@ impl Promises {
         self.0.lock().suspect(keys);
     }
 
-    /// Notes a writer's report that another node has missed some writes.
+    /// Notes that another node has missed some writes, as a writer or a survey has found.
     pub(crate) fn note_missed(&self, node: u64, writes: usize) {
         let missed = &mut self.0.lock().missed;
         if missed.len() < ABSENT_NODES_MAX || missed.contains_key(&node) {

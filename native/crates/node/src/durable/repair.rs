@@ -110,6 +110,10 @@ impl State {
             self.missing += u64::from(!lost.is_move);
             self.plan.push(lost);
         }
+        // Such an owner may have surveyed before this node made the shard, so it has to be told.
+        for node in findings.duplicators {
+            shared.promises.note_missed(node, 1);
+        }
         shared.promises.raise_floors(&findings.useless);
         shared.engine.collect_tombstones(&findings.useless);
         dropped

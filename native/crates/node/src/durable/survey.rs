@@ -49,6 +49,8 @@ pub(super) struct Findings {
     pub(super) undecided: Vec<RecordKey>,
     /// This node's chunks of blocks that no node can complete.
     pub(super) orphans: Vec<(RecordKey, Record)>,
+    /// For each shard of this node that a later owner has too, that owner's node id.
+    pub(super) duplicators: Vec<u64>,
     /// Tombstones that are no longer needed, because no node has the block.
     pub(super) useless: Vec<(RecordKey, Stamp)>,
 }
@@ -225,6 +227,8 @@ impl Pass {
             }
             return;
         };
+        let duplicators = poll.duplicators(own).map(|at| request.nodes[at].node);
+        findings.duplicators.extend(duplicators);
         match poll.plan_repair(own) {
             Repair::Nothing => {}
             Repair::Change(to) => findings.changes.push((key, record, to)),

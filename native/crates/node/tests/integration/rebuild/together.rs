@@ -1,4 +1,4 @@
-//! Owners that rebuild one block at the same time make different shards, wherever the others are.
+//! Owners that rebuild one block at the same time end with different shards.
 
 use std::collections::BTreeSet;
 
@@ -90,4 +90,27 @@ fn if_one_of_them_inherits_a_shard_from_a_previous_owner() {
         }
         assert_whole(&cluster.owners, empty);
     }
+}
+
+#[test]
+fn an_owner_that_finds_its_shard_on_a_later_one_reports_that_one() {
+    let cluster = Durable::of(Owners::striped());
+    let chunks = chunks(id_of(1), 1);
+    for (place, shard) in [0, 3, 2, 3, 4, 5].into_iter().enumerate() {
+        cluster.put(place, 1, 1, &chunks[shard]);
+    }
+    let request = cluster.owners.request();
+    let reports = || {
+        let nodes = cluster.owners.rigs.iter().map(|rig| &rig.node);
+        let reports = nodes.flat_map(|node| {
+            node.survey_durable(&request).expect("a survey");
+            node.take_missed_writes()
+        });
+        reports.collect::<Vec<_>>()
+    };
+    assert_eq!(reports(), [(request.nodes[3].node, 1)]);
+    let later = &cluster.owners.rigs[3];
+    (later.node).repair(&later.node_ticket(READER), BYTES_MAX, DEADLINE_MS);
+    assert!(cluster.owners.get(3, 1) == chunks[1].bytes);
+    assert_eq!(reports(), []);
 }
