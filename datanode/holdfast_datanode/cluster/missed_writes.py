@@ -11,6 +11,8 @@ from holdfast_proto import meta_pb2
 class MissedWrites:
     """Tracks the durable writes that succeeded at quorum without reaching a node that was up.
 
+    A shard that a node must replace, because an earlier owner has it too, also counts as one.
+
     Args:
         take: Returns, by node, the missed writes that writers have reported since the last call.
     """

@@ -79,8 +79,8 @@ class RepairWorker(Job):
 
     A survey compares records with the other nodes and plans what to fetch. All groups are surveyed
     after a map change, after missed writes, and periodically. A single group is surveyed when it
-    may be out of date. A group is *complete* when this node has every write that was acknowledged
-    before the survey.
+    may be out of date, and again after a rebuild of shards. A group is *complete* when this node
+    has every write that was acknowledged before the survey.
     """
 
     name = "repair"

@@ -83,12 +83,15 @@ impl Poll<'_> {
 
     /// The nodes of the later owners that store the same shard as `own`, and must replace it.
     pub fn duplicators(&self, own: usize) -> impl Iterator<Item = usize> {
-        let readable = matches!(self.state(), KeyState::Readable(block)
-            if self.rules.data > 0 && self.having(block).any(|(at, _)| at == own));
-        let shard = self.holders[own].content();
+        let shard = self.holders[own].content().filter(|_| self.rules.data > 0);
+        let is_current = move || {
+            matches!(self.state(), KeyState::Readable(block)
+                if self.having(block).any(|(at, _)| at == own))
+        };
         let later = self.holders[own + 1..].iter();
-        later
-            .filter(move |it| readable && it.place.is_some() && it.content() == shard)
+        let same = later.filter(move |it| shard.is_some() && it.content() == shard);
+        // A survey calls this for every key, so the state is computed only for a match.
+        same.filter(move |it| it.place.is_some() && is_current())
             .map(|it| it.node)
     }
 

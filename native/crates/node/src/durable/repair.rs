@@ -110,7 +110,7 @@ impl State {
             self.missing += u64::from(!lost.is_move);
             self.plan.push(lost);
         }
-        // Such an owner may have surveyed before this node made the shard, so it has to be told.
+        // An owner with a duplicate may have surveyed before this node made the shard.
         for node in findings.duplicators {
             shared.promises.note_missed(node, 1);
         }
